@@ -62,6 +62,8 @@ struct Shared {
 
 /// Longer than any caller waits.
 const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
+/// Released nodes send this message with the code `UNAVAILABLE`, even for a compaction that is in their log.
+const GIVEN_UP: &str = "the node gave up on the request; try another node";
 
 /// The time limit of a request.
 #[derive(Debug, Clone, Copy)]
@@ -81,7 +83,7 @@ impl Deadline {
         Instant::now() >= self.at
     }
 
-    fn remaining(self) -> Duration {
+    pub(crate) fn remaining(self) -> Duration {
         self.at.saturating_duration_since(Instant::now())
     }
 }
@@ -248,23 +250,24 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// [`Error::CompactedRevision`] when a later revision is already compacted,
+    /// [`Error::CompactedRevision`] when a later revision was compacted before this call,
     /// [`Error::FutureRevision`] when the revision does not exist yet.
     pub async fn compact(&self, revision: u64) -> Result<u64, Error> {
-        let request = Request::Compact(wire::CompactRequest { revision });
+        let work = Work::Call(Request::Compact(wire::CompactRequest { revision }));
         // Compacting twice has no further effect.
-        let (address, response) = match self.call(Purpose::RepeatableWrite, request).await {
-            Ok(answered) => answered,
-            // An earlier attempt or another client has already compacted to this revision.
-            Err(Error::CompactedRevision { compacted: Some(compacted), .. }) if compacted == revision => {
-                return Ok(revision);
+        let mut route = Route::new(Purpose::RepeatableWrite);
+        match self.follow(&mut route, &work, Deadline::after(self.timeout())).await {
+            Ok((_, Done::Call(Response::Compact(reply)))) => Ok(reply.compacted),
+            Ok((address, _)) => Err(unexpected_response(Purpose::RepeatableWrite, &address)),
+            // The history is gone as requested, possibly because of an earlier attempt.
+            Err(Error::CompactedRevision { compacted: Some(compacted), .. })
+                if compacted == revision || route.doubt().exists() =>
+            {
+                Ok(compacted)
             }
-            Err(error) => return Err(error),
-        };
-        let Response::Compact(reply) = response else {
-            return Err(unexpected_response(Purpose::RepeatableWrite, &address));
-        };
-        Ok(reply.compacted)
+            // A compaction has no session, so a rejection is never the cached response to an earlier attempt.
+            Err(error) => Err(route.doubt().conclude(error)),
+        }
     }
 
     /// Starts to read a range. Keys are streamed on demand, so a range of any size needs little
@@ -372,7 +375,12 @@ impl Client {
         work: &Work,
         deadline: Deadline,
     ) -> Result<(Address, Done), Error> {
-        let mut route = Route::new(purpose);
+        self.follow(&mut Route::new(purpose), work, deadline).await
+    }
+
+    /// Like [`run`](Client::run), for a caller that examines the route afterwards.
+    async fn follow(&self, route: &mut Route, work: &Work, deadline: Deadline) -> Result<(Address, Done), Error> {
+        let purpose = route.purpose();
         loop {
             if route.is_too_late(deadline.remaining(), deadline.total) {
                 // A caller that repeats the request until its own deadline would otherwise begin
@@ -659,6 +667,9 @@ async fn call(
         }
     }
     match connected.connection.call_by_reference(request, given_up).await {
+        Ok(Response::Error(error)) if matches!(request, Request::Compact(_)) && error.message == GIVEN_UP => {
+            Err(Failure::Node(wire::Error { code: wire::ErrorCode::OutcomeUnknown.into(), ..error }))
+        }
         Ok(Response::Error(error)) => Err(Failure::Node(error)),
         Ok(response) => Ok(response),
         Err(CallError::NotSent { cause }) => Err(Failure::NotSent(cause)),

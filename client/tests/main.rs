@@ -7,4 +7,5 @@ mod common;
 mod coordination;
 mod session_model;
 mod sessions;
+mod unknown_outcomes;
 mod watch;

@@ -14,6 +14,9 @@ use std::path::Path;
 const FULL_STORE: &str =
     "(reads and deletes still work); see \"Recover from a full store\" in docs/operations/storage.md";
 
+/// The advice after an unknown outcome of a change that is safe to make twice.
+pub(crate) const REPEAT: &str = "raftkv-cli status; then repeat the command, which is harmless";
+
 /// The exit codes. They are a stable interface, because scripts depend on them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Code {
@@ -268,6 +271,11 @@ impl Failure {
             );
         }
         failure
+    }
+
+    /// Creates the failure for a change that names no key, and that is safe to make twice.
+    pub(crate) fn of_repeatable(error: Error) -> Failure {
+        if error.is_certainly_not_applied() { error.into() } else { Failure::from(error).with_next(REPEAT) }
     }
 
     /// Creates the failure for a write to a single key. The suggested next step is to read that

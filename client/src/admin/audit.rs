@@ -6,6 +6,7 @@ use crate::admin::messages::{self, audit_request::Kind, request};
 use crate::client::{Client, Deadline, unexpected_response};
 use crate::error::Error;
 use crate::routing::policy::{Failure, Purpose};
+use crate::routing::route::Doubt;
 use bytes::Bytes;
 use proof::{Endorsement, KeySet, Receipt, Trust};
 use prost::Message;
@@ -47,11 +48,14 @@ impl Client {
     /// Enables auditing with this interval between checkpoints, or disables it if given `None`.
     ///
     /// # Errors
-    /// Fails without the role `root`. Enabling also fails if a member does not respond.
+    /// Fails without the role `root`. Enabling also fails if a member does not respond. The error is
+    /// [`Error::OutcomeUnknown`] if the change may have been made.
     pub async fn set_auditing(&self, interval: Option<Duration>) -> Result<(), Error> {
         let enable = |interval: Duration| Kind::Enable(interval.as_millis().try_into().unwrap_or(u64::MAX));
         let kind = interval.map_or(Kind::Disable(messages::Empty {}), enable);
-        self.at_leader(|address| self.audit_at::<messages::Empty>(address, kind.clone())).await.map(drop)
+        let request =
+            &messages::Request { kind: Some(request::Kind::Audit(messages::AuditRequest { kind: Some(kind) })) };
+        self.at_leader(|address| async move { self.change_at(&address, request, self.timeout()).await }).await
     }
 
     /// Returns a receipt for the write that gave the key its value at this revision, or now. `None`
@@ -119,9 +123,13 @@ impl Client {
         ask: impl Fn(String) -> F,
     ) -> Result<T, Error> {
         let deadline = Deadline::after(self.timeout());
+        let mut doubt = Doubt::default();
         loop {
-            let (address, response) = self.call(Purpose::Read, Request::Status(wire::StatusRequest::default())).await?;
-            let Response::Status(status) = response else { return Err(unexpected_response(Purpose::Read, &address)) };
+            let status = self.call(Purpose::Read, Request::Status(wire::StatusRequest::default())).await;
+            let (address, response) = status.map_err(|error| doubt.conclude(error))?;
+            let Response::Status(status) = response else {
+                return Err(doubt.conclude(unexpected_response(Purpose::Read, &address)));
+            };
             let outcome = match status.members.into_iter().find(|member| member.id == status.leader) {
                 Some(leader) if leader.id == status.node => ask(address.to_string()).await,
                 Some(leader) => ask(leader.client_address).await,
@@ -133,8 +141,13 @@ impl Client {
                     })
                 }
             };
-            if deadline.is_over() || !matches!(outcome, Err(Error::Unavailable { .. } | Error::TimedOut { .. })) {
-                return outcome;
+            match outcome {
+                Err(error @ (Error::Unavailable { .. } | Error::TimedOut { .. } | Error::OutcomeUnknown { .. }))
+                    if !deadline.is_over() =>
+                {
+                    doubt.note(&error)
+                }
+                outcome => return outcome.map_err(|error| doubt.conclude(error)),
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }

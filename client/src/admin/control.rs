@@ -12,11 +12,21 @@ impl Client {
     /// Sends a request to the leader. Retries are safe, because all of these requests are idempotent.
     ///
     /// # Errors
-    /// Fails without the role `root`, or if no leader responds within the client's timeout.
+    /// Fails without the role `root`, or if no leader responds within the client's timeout. The error is
+    /// [`Error::OutcomeUnknown`] if any attempt may have been applied.
     #[doc(hidden)]
     pub async fn control(&self, kind: request::Kind) -> Result<Reply, Error> {
+        let only_reads =
+            matches!(kind, request::Kind::Settings(_) | request::Kind::Show(_) | request::Kind::ShowNotes(_));
         let request = &Request { kind: Some(kind), user: None };
-        self.at_leader(|address| async move { self.control_at(&address, request).await }).await
+        self.at_leader(|address| async move {
+            if only_reads {
+                self.control_at(&address, request).await
+            } else {
+                self.change_at(&address, request, self.timeout()).await
+            }
+        })
+        .await
     }
 
     /// Returns the settings of the node at this address.

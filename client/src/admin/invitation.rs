@@ -1,12 +1,13 @@
 //! Single-use tokens that are exchanged for a certificate: a node certificate with `raftkv join`,
 //! or a user certificate with `raftkv-cli login` (`docs/decisions/0014-certificates.md`).
 
-use crate::admin::error_of;
 use crate::admin::messages::{EnrolReply, EnrolRequest};
+use crate::admin::{error_of, failure_of, unknown_outcome};
 use crate::client::{Client, Deadline};
 use crate::error::Error;
 use crate::error_cause::NO_NODE_RESPONDS;
-use crate::routing::policy::{Failure, connect_error};
+use crate::routing::policy::connect_error;
+use crate::routing::route::Doubt;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 pub use pki::internal::invitation::{InvitationRow, InvitedMember, KEYS, NO_JOIN_DURING_ROTATION, key_of};
@@ -115,12 +116,14 @@ impl Invitation {
     ///
     /// # Errors
     /// [`Error::Permission`] if the token is rejected, and [`Error::Tls`] if the nodes do not
-    /// belong to the cluster that the invitation names.
+    /// belong to the cluster that the invitation names. [`Error::OutcomeUnknown`] if an attempt may have used the
+    /// token.
     pub async fn redeem(&self, request: EnrolRequest, timeout: Duration) -> Result<EnrolReply, Error> {
         let (request, deadline) = (EnrolRequest { token: self.token.clone(), ..request }, Deadline::after(timeout));
         // A node has to reach the members in any case, but a user often cannot.
         let [first, second] =
             if self.is_for_node { [&self.endpoints, &self.entrances] } else { [&self.entrances, &self.endpoints] };
+        let mut doubt = Doubt::default();
         loop {
             let mut waiting: VecDeque<String> = first.iter().chain(second).cloned().collect();
             let (mut errors, mut member_error) = (Vec::<Error>::new(), None);
@@ -135,16 +138,17 @@ impl Invitation {
                         }
                         return Ok(reply);
                     }
-                    Err(EnrolError::Request(AdminError::Node(refusal))) => {
-                        refusal.leader.iter().for_each(|leader| waiting.push_front(leader.client_address.clone()));
-                        let error = error_of(&address, Failure::Node(*refusal));
+                    Err(EnrolError::Request(error)) => {
+                        if let AdminError::Node(refusal) = &error {
+                            refusal.leader.iter().for_each(|leader| waiting.push_front(leader.client_address.clone()));
+                        }
+                        let failure = failure_of(error);
+                        unknown_outcome(&address, &failure).inspect(|error| doubt.note(error));
+                        let error = error_of(&address, failure);
                         if !matches!(error, Error::Unavailable { .. }) {
-                            return Err(error);
+                            return Err(doubt.conclude(error));
                         }
                         member_error.insert(error).clone()
-                    }
-                    Err(EnrolError::Request(AdminError::Broken(cause))) => {
-                        member_error.insert(error_of(&address, Failure::Lost(cause))).clone()
                     }
                     Err(EnrolError::Connect(cause)) => connect_error(&address, &cause),
                     Err(cause @ (EnrolError::OtherCluster | EnrolError::Clock)) => {
@@ -158,7 +162,7 @@ impl Invitation {
             let error = error.or_else(|| errors.into_iter().max_by_key(Error::is_permission));
             let error = error.expect("an invitation has at least one endpoint");
             if deadline.is_over() || error.is_permission() {
-                return Err(error);
+                return Err(doubt.conclude(error));
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }

@@ -13,17 +13,23 @@ pub mod renewal;
 pub mod snapshot;
 pub(crate) mod status;
 
-use crate::client::Client;
-use crate::error::Error;
-use crate::routing::endpoint::Endpoint;
+use crate::client::{Client, Deadline};
+use crate::error::{Error, Human};
+use crate::routing::endpoint::{Connected, Endpoint};
 use crate::routing::policy::{Failure, Purpose, Verdict, judge};
 use bytes::Bytes;
 use prost::Message;
+use protocol::ErrorReason;
+use std::sync::Arc;
 use std::time::Duration;
 use transport::AdminError;
 pub use transport::proto::admin as messages;
 use transport::proto::admin::request::Kind;
+use transport::proto::client::ErrorCode;
 
+/// Begins the message about a maintenance request whose outcome is unknown. The code cannot tell: nodes send
+/// `UNAVAILABLE`, on which released clients retry.
+const OUTCOME_UNKNOWN: &str = "the outcome is unknown: ";
 /// How long a dial may take, unless the client's timeout is shorter.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -74,7 +80,31 @@ impl Client {
         }
     }
 
+    /// Sends a request that changes something, without retries. The error is [`Error::OutcomeUnknown`] if the
+    /// change may have been made.
+    async fn change_at<T: Message + Default>(
+        &self,
+        address: &str,
+        request: &impl Message,
+        timeout: Duration,
+    ) -> Result<T, Error> {
+        let deadline = Deadline::after(timeout);
+        let connected = tokio::time::timeout(deadline.remaining(), self.connect_for_maintenance(address)).await;
+        let connected = connected.unwrap_or_else(|_| Err(error_of(address, Failure::Silent(timeout))))?;
+        let reply = match tokio::time::timeout(deadline.remaining(), connected.connection.maintain(request)).await {
+            Ok(Ok(reply)) => T::decode(reply).map_err(|_| Failure::Nonsense),
+            Ok(Err(error)) => Err(failure_of(error)),
+            Err(_) => Err(Failure::Silent(timeout)),
+        };
+        reply.map_err(|failure| unknown_outcome(address, &failure).unwrap_or_else(|| error_of(address, failure)))
+    }
+
     async fn maintain(&self, address: &str, request: &impl Message) -> Result<Bytes, Error> {
+        let connected = self.connect_for_maintenance(address).await?;
+        connected.connection.maintain(request).await.map_err(|error| error_of(address, failure_of(error)))
+    }
+
+    async fn connect_for_maintenance(&self, address: &str) -> Result<Arc<Connected>, Error> {
         let endpoint = self.endpoint(&address.into());
         self.wait_for_lookup(&endpoint).await;
         let connect = async || {
@@ -86,10 +116,7 @@ impl Client {
             endpoint.discard(&connected);
             connected = connect().await?;
         }
-        connected.connection.maintain(request).await.map_err(|error| match error {
-            AdminError::Node(error) => error_of(address, Failure::Node(*error)),
-            AdminError::Broken(cause) => error_of(address, Failure::Lost(cause)),
-        })
+        Ok(connected)
     }
 }
 
@@ -97,4 +124,33 @@ pub(crate) fn error_of(address: &str, failure: Failure) -> Error {
     match judge(Purpose::StaleRead, address, failure) {
         Verdict::Fail(error) | Verdict::Retry { error, .. } => error,
     }
+}
+
+fn failure_of(error: AdminError) -> Failure {
+    match error {
+        AdminError::Node(error) => Failure::Node(*error),
+        AdminError::Broken(cause) => Failure::Lost(cause),
+    }
+}
+
+/// Returns the error for a change that may have been made despite this failure.
+fn unknown_outcome(address: &str, failure: &Failure) -> Option<Error> {
+    let cause = match failure {
+        Failure::Connect(_) | Failure::LeaderElsewhere { .. } | Failure::NotSent(_) | Failure::Excess(_) => {
+            return None;
+        }
+        Failure::Lost(cause) => cause.clone(),
+        Failure::Silent(after) => format!("no response within {}", Human(*after)),
+        Failure::Nonsense => "the response type does not match the request".to_owned(),
+        Failure::Node(error) => match (ErrorCode::try_from(error.code), error.message.strip_prefix(OUTCOME_UNKNOWN)) {
+            (_, Some(cause)) => cause.to_owned(),
+            (Ok(ErrorCode::OutcomeUnknown | ErrorCode::Timeout | ErrorCode::Internal) | Err(_), None) => {
+                error.message.clone()
+            }
+            // A node also says this if it stops while the change is in its log.
+            (Ok(_), None) if ErrorReason::of(error) == Some(ErrorReason::Stopping) => error.message.clone(),
+            (Ok(_), None) => return None,
+        },
+    };
+    Some(Error::OutcomeUnknown { endpoint: address.to_owned(), cause })
 }

@@ -17,7 +17,13 @@ impl Client {
     /// [`Error::Unsupported`] from a node of an older version.
     #[doc(hidden)]
     pub async fn operate<T: Message + Default>(&self, address: &str, kind: request::Kind) -> Result<T, Error> {
-        self.control_at(address, &Request { kind: Some(kind) }).await
+        let is_change = matches!(kind, request::Kind::LogLevel(LogLevelChange { filter: Some(_), .. }));
+        let request = &Request { kind: Some(kind) };
+        if is_change {
+            self.change_at(address, request, self.timeout()).await
+        } else {
+            self.control_at(address, request).await
+        }
     }
 
     /// Returns the next sizes of the folders below a prefix.

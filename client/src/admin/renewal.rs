@@ -1,12 +1,13 @@
 //! Installs new certificates on a running node. Each request to do so, called an order, is signed
 //! with the CA's key (`docs/decisions/0014-certificates.md`).
 
-use crate::admin::messages::{Order, OrderReply, SignedOrder, order, request::Kind};
+use crate::admin::messages::{Order, OrderReply, Request, SignedOrder, order, request::Kind};
 use crate::client::Client;
 use crate::error::Error;
 use bytes::Bytes;
 pub use pki::internal::{WARNING_PERIOD, lifetime};
 use prost::Message;
+use std::time::Duration;
 use transport::NodeId;
 pub use transport::internal::Renewal;
 pub use transport::{
@@ -22,9 +23,15 @@ impl Client {
     pub async fn apply_renewal(&self, renewal: &Renewal<'_>, node: u64, address: &str) -> Result<(), Error> {
         let failed = |cause: String| Error::Internal { endpoint: address.to_owned(), cause };
         let send = async |nonce: Bytes, kind| -> Result<OrderReply, Error> {
+            let is_change = matches!(kind, order::Kind::Install(_));
             let order = Order { nonce, kind: Some(kind) }.encode_to_vec();
             let signature = renewal.authority.sign_order(&order).map_err(|cause| failed(cause.to_string()))?;
-            self.admin(address, Kind::Order(SignedOrder { order: order.into(), signature: signature.into() })).await
+            let signed = Kind::Order(SignedOrder { order: order.into(), signature: signature.into() });
+            if is_change {
+                self.change_at(address, &Request { kind: Some(signed) }, Duration::MAX).await
+            } else {
+                self.admin(address, signed).await
+            }
         };
         let status = self.certificates_at(address).await?;
         if status.node != node {

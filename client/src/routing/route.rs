@@ -35,14 +35,42 @@ pub struct Route {
     removed: Vec<Error>,
     /// The error to report at the deadline.
     best_error: Option<(Weight, Error)>,
-    /// An attempt that may have been applied.
-    unknown_outcome: Option<UncertainAttempt>,
+    doubt: Doubt,
 }
+
+/// Remembers that an attempt at a change may have been applied, so that no later failure denies it.
+#[derive(Debug, Default)]
+pub struct Doubt(Option<UncertainAttempt>);
 
 #[derive(Debug)]
 struct UncertainAttempt {
     endpoint: String,
     cause: String,
+}
+
+impl Doubt {
+    /// Records the error of an attempt.
+    pub fn note(&mut self, error: &Error) {
+        if let Error::OutcomeUnknown { endpoint, cause } = error {
+            self.0 = Some(UncertainAttempt { endpoint: endpoint.clone(), cause: cause.clone() });
+        }
+    }
+
+    /// Converts the error of the last attempt into the error of the whole request.
+    #[must_use]
+    pub fn conclude(&self, error: Error) -> Error {
+        match &self.0 {
+            Some(UncertainAttempt { endpoint, cause }) if error.is_certainly_not_applied() => {
+                let cause = format!("{cause}; a later attempt failed: {error}");
+                Error::OutcomeUnknown { endpoint: endpoint.clone(), cause }
+            }
+            Some(_) | None => error,
+        }
+    }
+
+    pub(crate) fn exists(&self) -> bool {
+        self.0.is_some()
+    }
 }
 
 impl Route {
@@ -59,8 +87,12 @@ impl Route {
             refused: None,
             removed: Vec::new(),
             best_error: None,
-            unknown_outcome: None,
+            doubt: Doubt::default(),
         }
+    }
+
+    pub(crate) fn purpose(&self) -> Purpose {
+        self.purpose
     }
 
     /// The number of completed rounds.
@@ -96,9 +128,7 @@ impl Route {
         let (leader, error, weight) = match verdict {
             // Once the earlier attempt is applied, its response is found even if the store is full.
             // Space may also become available again.
-            Verdict::Fail(error @ (Error::NoSpace { .. } | Error::Corrupt { .. }))
-                if self.unknown_outcome.is_some() =>
-            {
+            Verdict::Fail(error @ (Error::NoSpace { .. } | Error::Corrupt { .. })) if self.doubt.exists() => {
                 (None, error, Weight::Reason)
             }
             Verdict::Fail(error) => return Err(self.conclude(error)),
@@ -124,9 +154,7 @@ impl Route {
             Some(leader) => self.hint = Some(directory.follow(&leader)),
             None => {}
         }
-        if let Error::OutcomeUnknown { endpoint, cause } = &error {
-            self.unknown_outcome = Some(UncertainAttempt { endpoint: endpoint.clone(), cause: cause.clone() });
-        }
+        self.doubt.note(&error);
         if error.is_permission() {
             self.refused = Some(error.clone());
         }
@@ -158,8 +186,7 @@ impl Route {
     /// that was certainly not applied into one with an unknown outcome, and replace a node's reason
     /// with a timeout. A request that has no such result to lose is tried until the deadline.
     pub fn is_too_late(&self, remaining: Duration, timeout: Duration) -> bool {
-        let has_result =
-            self.unknown_outcome.is_none() && !matches!(self.best_error, None | Some((_, Error::TimedOut { .. })));
+        let has_result = !self.doubt.exists() && !matches!(self.best_error, None | Some((_, Error::TimedOut { .. })));
         remaining.is_zero() || (has_result && remaining < policy::retry_time_min(timeout))
     }
 
@@ -194,23 +221,22 @@ impl Route {
     }
 
     /// Returns the final error, taking into account that an earlier attempt may have been applied.
-    fn conclude(&mut self, error: Error) -> Error {
-        match self.unknown_outcome.take() {
-            Some(UncertainAttempt { endpoint, cause }) if error.is_certainly_not_applied() && !error.is_outcome() => {
-                Error::OutcomeUnknown { endpoint, cause: format!("{cause}; a later attempt failed: {error}") }
-            }
-            Some(_) | None => error,
-        }
+    fn conclude(&self, error: Error) -> Error {
+        if error.is_outcome() { error } else { self.doubt.conclude(error) }
+    }
+
+    pub(crate) fn doubt(&self) -> &Doubt {
+        &self.doubt
     }
 
     /// Returns the error to report at the deadline: "outcome unknown" if an attempt may have been
     /// applied, and otherwise the most useful error.
-    pub fn give_up(self, directory: &Directory, timeout: Duration) -> Error {
-        if let Some(UncertainAttempt { endpoint, cause }) = self.unknown_outcome {
+    pub fn give_up(&self, directory: &Directory, timeout: Duration) -> Error {
+        if let Some(UncertainAttempt { endpoint, cause }) = &self.doubt.0 {
             let cause = format!("{cause}, and no node reported the outcome within {}", Human(timeout));
-            return Error::OutcomeUnknown { endpoint, cause };
+            return Error::OutcomeUnknown { endpoint: endpoint.clone(), cause };
         }
-        match self.best_error {
+        match self.best_error.clone() {
             Some((_, Error::TimedOut { endpoint, cause, .. })) => Error::TimedOut { endpoint, after: timeout, cause },
             // The last dial had only the rest of the time, which says nothing about the caller's timeout.
             Some((_, Error::Unavailable { endpoint, cause })) if cause.starts_with(UNREACHABLE_FOR) => {

@@ -8,6 +8,9 @@
 
 use client::Client;
 use client::internal::clock::Clock;
+use protocol::internal::Source;
+use protocol::internal::maintenance::MaintenanceRequest;
+use protocol::internal::operations::request::Kind;
 use raft::NodeId;
 use raftkv_client as client;
 use std::collections::VecDeque;
@@ -142,6 +145,31 @@ impl ClientService for Script {
             Some(Answer::Drop) => drop(responder),
             Some(Answer::Keep) => self.kept.lock().unwrap().push(responder),
         }
+    }
+
+    fn maintain(
+        &self,
+        _client: &Identity,
+        _source: &Arc<Source>,
+        request: MaintenanceRequest,
+    ) -> transport::AdminReply {
+        let error = |code: ErrorCode| wire::Error { code: code.into(), ..wire::Error::default() };
+        // The client asks for the limits by itself, so the script does not cover that request.
+        let answer = if matches!(request, MaintenanceRequest::Operation(Kind::Settings(_))) {
+            Some(Answer::Error(ErrorCode::Unsupported))
+        } else {
+            self.answers.lock().unwrap().pop_front()
+        };
+        Box::pin(async move {
+            Err(Box::new(match answer {
+                None => return Ok(bytes::Bytes::new()),
+                Some(Answer::Error(code)) => error(code),
+                Some(Answer::Drop) => error(ErrorCode::OutcomeUnknown),
+                Some(Answer::Keep) => std::future::pending().await,
+                Some(Answer::Reply(Response::Error(error))) => error,
+                Some(Answer::Reply(_) | Answer::Redirect(_)) => unreachable!("maintenance has no such response"),
+            }))
+        })
     }
 
     fn scan(&self, _client: &Identity, request: wire::ScanRequest, mut responder: ScanResponder) {

@@ -134,7 +134,9 @@ async fn a_lost_key_is_replaced_and_a_recovery_is_not_trusted() {
     let mut cluster = Cluster::audited(3).await;
     cluster.sh(&format!("raftkv-cli put color green --receipt green; {AUDIT}"));
     cluster.nodes[2].kill();
-    cluster.says("raftkv-cli audit enable --interval 2s --timeout 1s", 5, "");
+    // Either there is no leader, or the leader still waits for the key of the third node.
+    let code = cluster.sh("raftkv-cli audit enable --interval 2s --timeout 1s || echo $?");
+    assert!(matches!(&*code, "5" | "6"), "{code}");
     cluster.sh("rm -r out/n3/data/wal");
     cluster.nodes[2].start();
     cluster

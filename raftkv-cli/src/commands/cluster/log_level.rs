@@ -53,7 +53,10 @@ pub(crate) async fn run(arguments: LogLevelArguments, globals: &Globals) -> Resu
     };
     let results = join_all(members.iter().map(|it| client.operate(&it.client_address, Kind::LogLevel(change.clone()))));
     let (mut levels, mut failure) = (Vec::new(), None);
-    for (member, result) in members.iter().zip(results.await) {
+    let mut results: Vec<_> = members.iter().zip(results.await).collect();
+    // The first error decides the exit code, so an unknown outcome goes first.
+    results.sort_by_key(|(_, result)| !matches!(result, Err(Error::OutcomeUnknown { .. })));
+    for (member, result) in results {
         match result {
             Ok(level) => levels.push((member, level)),
             Err(Error::Invalid { cause, .. }) => return Err(Failure::usage(cause)),
@@ -66,7 +69,7 @@ pub(crate) async fn run(arguments: LogLevelArguments, globals: &Globals) -> Resu
         output.write(|out| print(out, &levels, globals.output.unwrap_or(Format::Table)))?;
         output.finish()?;
     }
-    failure.map_or(Ok(()), |error| Err(error.into()))
+    failure.map_or(Ok(()), |error| Err(Failure::of_repeatable(error)))
 }
 
 fn duration(text: &str) -> Result<Duration, String> {

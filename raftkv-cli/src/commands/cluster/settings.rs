@@ -2,7 +2,7 @@
 
 use crate::connection::connect;
 use crate::connection::globals::{Format, Globals};
-use crate::failure::{Code, Failure};
+use crate::failure::{Code, Failure, REPEAT};
 use crate::output::{Output, print_result, print_stderr, table, write_table};
 use clap::Subcommand;
 use client::internal::admin::control::{SettingChange, request::Kind as Control};
@@ -89,11 +89,11 @@ pub(crate) async fn read(client: &Client) -> Result<Settings, Failure> {
 /// Sends a change to the leader, and waits until the members have applied it.
 pub(crate) async fn send(client: &Client, change: Control) -> Result<(), Failure> {
     if let Err(error) = client.control(change).await {
-        if !matches!(error, Error::Unavailable { .. } | Error::TimedOut { .. }) {
+        if !matches!(error, Error::Unavailable { .. } | Error::TimedOut { .. } | Error::OutcomeUnknown { .. }) {
             return Err(explain(error));
         }
         // The leader may have lost its majority after it had accepted the change.
-        let failure = Failure::from(error).with_next("raftkv-cli status; then repeat the command, which is harmless");
+        let failure = Failure::from(error).with_next(REPEAT);
         return Err(Failure { code: Code::OutcomeUnknown, ..failure });
     }
     // This request is a linearizable read, so a member responds only when it has applied the change.

@@ -17,7 +17,11 @@ const BACKUP_WAIT_MAX: Duration = Duration::from_secs(15);
 /// Returns the members whose files have no compacted value any more, if those are all members.
 pub(super) async fn run(client: &Client) -> Result<Vec<String>, Failure> {
     wait_for_backup(client).await?;
-    let index = client.control(control::request::Kind::ForgetResponses(control::Empty {})).await?.index;
+    let index = client
+        .control(control::request::Kind::ForgetResponses(control::Empty {}))
+        .await
+        .map_err(Failure::of_repeatable)?
+        .index;
     let bar = ProgressBar::new_spinner().with_finish(ProgressFinish::AndClear);
     let mut members: Vec<Progress> = Vec::new();
     // All members must be done at the same time, because one that catches up from a snapshot starts again.

@@ -75,7 +75,13 @@ impl Steps {
     pub(super) async fn run(mut self, mut differences: Differences) -> Result<Written, Failure> {
         let mut result = self.send_all(&mut differences).await;
         while !self.running.is_empty() {
-            result = result.and(self.finish_one().await);
+            result = match (result, self.finish_one().await) {
+                // A rejected step must not hide that another step may have been applied.
+                (Err(first), Err(next)) if (first.code, next.code) == (Code::Unavailable, Code::OutcomeUnknown) => {
+                    Err(next)
+                }
+                (first, next) => first.and(next),
+            };
         }
         let Err(failure) = result else { return Ok(self.written) };
         let (then, _) = differences.revisions();

@@ -5,6 +5,7 @@ use client::internal::admin::control::{
     self as wire, Attempt, Claim, Empty, Lease, Migration, Phase, Reply, Source, Step, request, step,
 };
 use client::internal::migration::notes::SOURCE;
+use client::internal::route::Doubt;
 use client::{Client, Error};
 use prost::Message;
 use std::time::Duration;
@@ -173,11 +174,15 @@ pub(super) fn refused_step() -> Failure {
 /// Sends an idempotent request, and retries it while the cluster has no leader.
 pub(super) async fn send(client: &Client, request: request::Kind) -> Result<Reply, Failure> {
     let deadline = Instant::now() + PATIENCE;
+    let mut doubt = Doubt::default();
     loop {
         match client.control(request.clone()).await {
-            Err(Error::Unavailable { .. } | Error::TimedOut { .. } | Error::OutcomeUnknown { .. })
-                if Instant::now() < deadline => {}
-            outcome => return Ok(outcome?),
+            Err(error @ (Error::Unavailable { .. } | Error::TimedOut { .. } | Error::OutcomeUnknown { .. }))
+                if Instant::now() < deadline =>
+            {
+                doubt.note(&error)
+            }
+            outcome => return outcome.map_err(|error| Failure::of_repeatable(doubt.conclude(error))),
         }
     }
 }

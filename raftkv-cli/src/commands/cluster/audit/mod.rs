@@ -90,14 +90,14 @@ pub(crate) async fn run(arguments: AuditArguments, globals: &Globals) -> Result<
     match command {
         None => check(&arguments, globals).await,
         Some(AuditCommand::Enable { interval }) => {
-            connect::client(globals)?.set_auditing(Some(*interval)).await?;
+            connect::client(globals)?.set_auditing(Some(*interval)).await.map_err(Failure::of_repeatable)?;
             print_stderr(
                 "auditing is on. Keep the public keys outside the cluster:  raftkv-cli receipt keys > cluster.keys",
             );
             Ok(())
         }
         Some(AuditCommand::Disable) => {
-            connect::client(globals)?.set_auditing(None).await?;
+            connect::client(globals)?.set_auditing(None).await.map_err(Failure::of_repeatable)?;
             print_stderr("auditing is off: no checkpoint covers the writes from now on");
             Ok(())
         }

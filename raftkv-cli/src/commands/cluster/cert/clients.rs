@@ -102,7 +102,7 @@ pub(super) async fn revoke(arguments: &RevokeArguments, globals: &Globals) -> Re
         return Err(Failure::new(Code::Unsafe, "this would revoke your own certificate and lock you out")
             .with_next("get a new certificate first, and use it to revoke the old certificate by its ID"));
     }
-    if !client.control(Revoke(Revocation { subject, time })).await?.succeeded {
+    if !client.control(Revoke(Revocation { subject, time })).await.map_err(Failure::of_repeatable)?.succeeded {
         return Err(Failure::other("the cluster has reached its limit of 65,536 revocations, which is permanent")
             .with_next("raftkv-cli cert rotate-ca --ca DIR, to invalidate all certificates instead"));
     }

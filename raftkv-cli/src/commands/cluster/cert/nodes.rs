@@ -77,19 +77,23 @@ impl Nodes {
     /// Applies the renewal to every member, and then fails if it failed on any member.
     pub(super) async fn apply(&self, renewal: &Renewal<'_>, done: &str) -> Result<(), Failure> {
         let mut failed = Vec::new();
+        let mut is_certain = true;
         for Node { id, name, address } in &self.members {
             match self.client.apply_renewal(renewal, *id, address).await {
                 Ok(()) => print_stderr(&format!("{name} {done}")),
                 Err(error) => {
                     print_stderr(&format!("{name}: {} (endpoint {address})", concise(&error)));
                     failed.push(&**name);
+                    is_certain &= error.is_certainly_not_applied();
                 }
             }
         }
         if failed.is_empty() {
             return Ok(());
         }
-        Err(Failure::new(Code::Unavailable, format!("the certificates were not updated on {}", failed.join(", ")))
+        let (code, verb) =
+            if is_certain { (Code::Unavailable, "were not") } else { (Code::OutcomeUnknown, "may not have been") };
+        Err(Failure::new(code, format!("the certificates {verb} updated on {}", failed.join(", ")))
             .with_next(RETRY_HINT))
     }
 }

@@ -394,7 +394,8 @@ fn report(line: Option<u64>, failure: Failure, imported: u64, unknown: u64) -> F
     };
     let safe =
         if may_have_imported { ": keys that were already imported are written again with the same values" } else { "" };
-    Failure { cause, next: Some(format!("{first}import again{safe}")), ..failure }
+    let code = if unknown > 0 && failure.code == Code::Unavailable { Code::OutcomeUnknown } else { failure.code };
+    Failure { code, cause, next: Some(format!("{first}import again{safe}")), ..failure }
 }
 
 #[cfg(test)]
@@ -411,5 +412,11 @@ mod tests {
             "line 17: the outcome of the write is unknown; 16 keys were imported, and the outcome is unknown for 2 more"
         );
         assert!(!report(Some(17), failure(), 16, 0).cause.contains("is unknown for"));
+    }
+
+    #[test]
+    fn a_rejected_line_does_not_hide_the_unknown_outcome_of_another_line() {
+        let code = |unknown| report(Some(1), Failure::new(Code::Unavailable, "overloaded"), 0, unknown).code;
+        assert_eq!([code(0), code(1)], [Code::Unavailable, Code::OutcomeUnknown]);
     }
 }
