@@ -14,6 +14,7 @@ mod compatibility;
 mod deployment;
 mod etcd;
 mod faults;
+mod gate;
 mod manual;
 mod operations;
 mod security;

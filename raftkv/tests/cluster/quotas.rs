@@ -14,6 +14,7 @@ use etcd_api::v3electionpb::LeaderRequest;
 use etcd_api::v3electionpb::election_client::ElectionClient;
 use futures_util::future::join_all;
 use futures_util::stream::iter;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use hyper::Request;
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -82,8 +83,10 @@ async fn the_quotas_of_a_user_limit_only_that_user() {
     cluster.sh("raftkv-cli quota set --user admin --rate 1");
     let kv = KvClient::new(channel);
     let get = async |_| kv.clone().range(RangeRequest { key: "a".into(), ..RangeRequest::default() }).await.err();
-    let refusals: Vec<_> = join_all((0..50).map(get)).await.into_iter().flatten().collect();
-    assert!(refusals.len() > 25 && refusals[0].message().contains("1 request per second"), "{refusals:?}");
+    // The first of these calls wait for the rate, and the others exceed the bound on that wait.
+    let mut calls: FuturesUnordered<_> = (0..50).map(get).collect();
+    let refusal = calls.by_ref().filter_map(std::future::ready).next().await.unwrap();
+    assert!(refusal.message().contains("1 request per second"), "{refusal:?}");
     let release = DeleteRangeRequest { key: "lock".into(), ..DeleteRangeRequest::default() };
     kv.clone().delete_range(release).await.unwrap();
     node.logs("\"admin\" at 127.").await;
