@@ -120,7 +120,9 @@ async fn change_settings(auditor: &impl Auditor, edit: AuditEdit) -> Result<(), 
         AuditRefusal::FormatPending(pending) => unavailable(pending.to_string()),
         AuditRefusal::Change(refusal) => change_refused(&refusal, auditor.host().members()).into(),
     })?;
-    wait_until_applied(auditor, report.index.unwrap_or_default()).await
+    // Released clients retry only with this code, and newer clients recognize the text.
+    let unknown = |late| unavailable(format!("the outcome is unknown: {late}"));
+    wait_until_applied(auditor, report.index.unwrap_or_default()).await.map_err(unknown)
 }
 
 fn unavailable(message: impl Into<String>) -> Refusal {

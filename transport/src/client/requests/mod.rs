@@ -416,7 +416,7 @@ fn dispatch(shared: &Arc<ConnectionShared>, gets: &Gets<'_>, frame: Frame, mut r
         }
         Ok(Request::Get(request)) if user.is_none() => gets.push(request, responder),
         Ok(request) => {
-            if request.is_write() {
+            if request.is_write() || matches!(request, Request::Compact(_)) {
                 responder.unanswered = Unanswered::Write;
             }
             match user {
