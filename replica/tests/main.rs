@@ -1,4 +1,4 @@
-//! The integration tests of the driver, without threads, sockets or clocks.
+//! The integration tests of the driver and the gate, without threads, sockets or clocks.
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
@@ -8,6 +8,7 @@ mod fairness;
 mod format;
 mod forwarding;
 mod freshness;
+mod gate;
 mod lost_logs;
 mod membership;
 mod settings;
