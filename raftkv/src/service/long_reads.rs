@@ -120,7 +120,7 @@ impl LongReads {
                     Some(response) => long_reads.responses.send(response, answer, reserved),
                     // Nothing else ends a read of a waiting client before its time.
                     None if began.elapsed() < time_max => {
-                        answer.send(Response::Error(*short_of_memory()));
+                        answer.refuse(short_of_memory());
                         Ok(())
                     }
                     None => Err(Dropped { answer, bytes: 0 }),
@@ -140,22 +140,17 @@ impl LongReads {
 
     /// Returns the response, or `None` if the budget runs out first.
     fn try_answer(&self, query: &Query, sender: &Permissions, budget: ReadBudget) -> Option<Response> {
-        Some(
-            match query.answer(
-                &self.limits.in_effect(&self.node.shared),
-                &self.node.shared.reader().with_budget(budget),
-                sender,
-            ) {
-                Ok(response) => response,
-                Err(QueryError::Read(ReadError::GivenUp)) => return None,
-                Err(QueryError::Refused(refused)) => Response::Error(*refused),
-                Err(QueryError::Read(cause)) => {
-                    let refused = read_failed(&cause);
-                    report_damage(cause, &self.node.failures);
-                    Response::Error(*refused)
-                }
-            },
-        )
+        let reader = self.node.shared.reader().with_budget(budget);
+        match query.answer(&self.limits.in_effect(&self.node.shared), &reader, sender) {
+            Ok(response) => Some(response),
+            Err(QueryError::Read(ReadError::GivenUp)) => None,
+            Err(QueryError::Refused(refused)) => Some(Response::Error(*refused)),
+            Err(QueryError::Read(cause)) => {
+                let refused = read_failed(&cause);
+                report_damage(cause, &self.node.failures);
+                Some(Response::Error(*refused))
+            }
+        }
     }
 }
 

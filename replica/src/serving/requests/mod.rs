@@ -316,26 +316,12 @@ pub fn read_failed(cause: &ReadError) -> Refused {
 
 /// An error with only a code and a message.
 pub fn error(code: ErrorCode, message: impl Into<String>) -> Refused {
-    Box::new(wire::Error {
-        code: code.into(),
-        message: message.into(),
-        leader: None,
-        limit: 0,
-        keys_limit: None,
-        compacted: None,
-    })
+    Box::new(wire::Error { code: code.into(), message: message.into(), ..wire::Error::default() })
 }
 
 fn too_large(what: &str, bytes: usize, limit: u64) -> Refused {
     let message = format!("the {what} has {bytes} bytes; the limit of this cluster is {limit} bytes");
-    Box::new(wire::Error {
-        code: ErrorCode::TooLarge.into(),
-        message,
-        leader: None,
-        limit,
-        keys_limit: None,
-        compacted: None,
-    })
+    Box::new(wire::Error { limit, ..*error(ErrorCode::TooLarge, message) })
 }
 
 /// The limits that a command or query has exceeded.
@@ -371,14 +357,7 @@ pub(crate) fn not_leader(leader: Option<NodeId>, members: &BTreeMap<NodeId, wire
         }
         None => "this node is not the leader, and it currently knows of no leader".to_owned(),
     };
-    Box::new(wire::Error {
-        code: ErrorCode::NotLeader.into(),
-        message,
-        leader,
-        limit: 0,
-        keys_limit: None,
-        compacted: None,
-    })
+    Box::new(wire::Error { leader, ..*error(ErrorCode::NotLeader, message) })
 }
 
 /// Returns the error of a node that was removed from its cluster. Its code sends clients of any
