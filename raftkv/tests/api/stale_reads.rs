@@ -36,7 +36,7 @@ async fn after_a_crash_they_are_refused_until_a_leader_has_brought_the_state_bac
         cluster.says(&format!("raftkv-cli {command} {options} rescued"), 5, "raftkv recover");
         assert!(!cluster.path("rescued").exists());
     }
-    cluster.sh("{ raftkv-cli status --timeout 2s 2>&1 || true; } | grep 'is out of date'");
+    cluster.sh("{ raftkv-cli status -o table --timeout 2s 2>&1 || true; } | grep 'is out of date'");
     cluster.nodes[1].start();
     assert!(get_stale(&cluster.client_at(0), "precious").await.is_some());
 }

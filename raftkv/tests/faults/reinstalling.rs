@@ -2,9 +2,8 @@
 
 use crate::common::https::grpc;
 use crate::common::{Cluster, DEADLINE, RAFTKV, TestNode, eventually};
+use etcd_api::etcdserverpb::WatchRequest;
 use etcd_api::etcdserverpb::watch_client::WatchClient;
-use etcd_api::etcdserverpb::watch_request::RequestUnion;
-use etcd_api::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use std::process::Command;
 
 /// Gives a stopped node the data directory that `raftkv init` had written.
@@ -82,11 +81,8 @@ async fn a_recognized_member_restarts_without_draining() {
     install_again(&cluster.nodes[0]);
     cluster.nodes[0].start();
     eventually("the start", || cluster.nodes[0].status()).await;
-    let create = RequestUnion::CreateRequest(WatchCreateRequest { key: "unused".into(), ..Default::default() });
     let mut client = WatchClient::new(grpc(&cluster, &cluster.nodes[0], true).await);
-    let mut watch =
-        client.watch(tokio_stream::once(WatchRequest { request_union: Some(create) })).await.unwrap().into_inner();
-    assert!(watch.message().await.unwrap().unwrap().created);
+    let mut watch = client.watch(tokio_stream::pending::<WatchRequest>()).await.unwrap().into_inner();
 
     cluster.nodes[1..].iter_mut().for_each(TestNode::start);
     let error = tokio::time::timeout(DEADLINE, watch.message()).await.unwrap().unwrap_err();

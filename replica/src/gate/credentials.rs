@@ -1,6 +1,6 @@
 //! Checks the tokens of clients. Unlike a certificate, a token means nothing without the state.
 
-use super::{Api, Caller, Currency, Gate, GateHost, Intent, Operation, Permission, Principal, Refusal};
+use super::{Api, Caller, Gate, GateHost, Intent, Operation, Permission, Principal, Refusal};
 use crate::cluster::migration::{is_barred, login_needs_certificate};
 use crate::serving::requests::removed;
 use crate::serving::service::{is_replaying, read_failed};
@@ -62,7 +62,7 @@ impl<H: GateHost> Gate<H> {
         let mut found = look_up().await?;
         if found.is_none() {
             // Another member may have just created the token.
-            self.catch_up(|| !self.is_cut_off()).await?;
+            self.make_current(Api::Http, Intent::Route(operation)).await?;
             found = look_up().await?;
         }
         let unknown = "this token has expired, was revoked, or belongs to another cluster; create a new token with `raftkv-cli token create`";
@@ -114,13 +114,13 @@ impl<H: GateHost> Gate<H> {
 
     /// Waits until the state is current enough to judge a token for this operation.
     async fn prepare_for(&self, operation: Operation) -> Result<(), Refusal> {
-        let row = operation.row();
+        let row = Intent::Route(operation).row();
         match is_replaying(self.host()) {
             _ if self.host().is_removed() => Err(removed(self.host().members().own()).into()),
             // Monitoring must work during an outage, even with the tokens of an earlier state.
             true if row.permission == Permission::Monitor => self.settle().await,
-            true => self.recover(Api::Http, Intent::Route(operation)).await,
-            false if row.state >= Currency::Recent => self.settle().await,
+            true => self.make_current(Api::Http, Intent::Route(operation)).await,
+            false if self.needs_leader(Api::Http, &row) => self.settle().await,
             false => Ok(()),
         }
     }

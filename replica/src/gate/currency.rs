@@ -3,7 +3,7 @@
 //! A state that is empty or has gone back may show access control as disabled, and a state that is behind
 //! may show a role that has been revoked. A linearizable read proves that neither is the case.
 
-use super::{Api, Caller, Currency, Gate, GateHost, Intent, Permission, Principal, Refusal, Repeat, Row};
+use super::{Api, Caller, Currency, Gate, GateHost, Intent, Operation, Permission, Principal, Refusal, Repeat, Row};
 use crate::serving::requests::{ReadLevel, not_leader};
 use crate::serving::runtime::timeout;
 use crate::serving::service::is_replaying;
@@ -21,7 +21,7 @@ impl<H: GateHost> Gate<H> {
     /// Whether the present state is enough to admit a request.
     pub(super) fn is_permitted_now(&self, caller: &Caller, row: &Row, keys: Option<&wire::KeyRange>) -> bool {
         let may_need_name = matches!(caller.principal, Principal::Unnamed) && row.permission != Permission::Anybody;
-        let must_wait = row.state >= Currency::Recent || (may_need_name && is_replaying(self.host()));
+        let must_wait = self.needs_leader(caller.api, row) || (may_need_name && is_replaying(self.host()));
         !must_wait && self.check(caller, row, keys).is_ok()
     }
 
@@ -34,10 +34,8 @@ impl<H: GateHost> Gate<H> {
         row: &Row,
         keys: Option<&wire::KeyRange>,
     ) -> Result<(), Refusal> {
-        if matches!(row.state, Currency::Recovered | Currency::Current) && is_replaying(self.host()) {
-            self.recover(caller.api, intent).await?;
-        } else if row.state == Currency::Current {
-            self.catch_up(|| caller.api.is_http() && !self.is_cut_off()).await?;
+        if row.state == Currency::Current || (row.state == Currency::Recovered && is_replaying(self.host())) {
+            self.make_current(caller.api, intent).await?;
         } else if let Err(behind) = self.settle().await {
             // Even a state that is behind can deny a request.
             return Err(self.check(caller, row, keys).err().filter(|it| *it != Refusal::Recovering).unwrap_or(behind));
@@ -48,22 +46,36 @@ impl<H: GateHost> Gate<H> {
             .map_or_else(|| self.check(caller, row, keys), |why| Err(Refusal::Unauthenticated(why)))
     }
 
-    /// Waits for a bounded time until a state that has gone back is current.
-    pub(super) async fn recover(&self, api: Api, intent: Intent<'_>) -> Result<(), Refusal> {
+    /// Whether even a recovered state should ask the leader first. Only this node checks the credential of a write
+    /// that it forwards, so it must have caught up once since its start. That must not cost a client its lease.
+    pub(super) fn needs_leader(&self, api: Api, row: &Row) -> bool {
+        let may_be_forwarded = api.is_http() && matches!(row.repeat, Repeat::InSession | Repeat::Never);
+        row.state >= Currency::Recent || (may_be_forwarded && self.host().age().is_none())
+    }
+
+    /// Waits for a bounded time until the state is current.
+    pub(super) async fn make_current(&self, api: Api, intent: Intent<'_>) -> Result<(), Refusal> {
+        let row = intent.row();
         let members = self.host().members();
-        let is_write = intent.row().repeat != Repeat::Read;
-        let other_leader = self.host().leader().ok().filter(|leader| *leader != members.own());
-        if other_leader.is_some() && matches!(api, Api::Native | Api::Forwarded) && is_write {
-            // This would also be the response after the wait.
-            return Err(not_leader(other_leader, &members.view().members).into());
+        let redirect = |leader| Err(not_leader(leader, &members.view().members).into());
+        let is_write = row.repeat != Repeat::Read;
+        let is_native = matches!(api, Api::Native | Api::Forwarded);
+        let better_node = self.host().leader().ok().filter(|it| is_native && is_write && *it != members.own());
+        if better_node.is_some() && is_replaying(self.host()) {
+            return redirect(better_node);
         }
-        let wait_max = if api.is_http() { CALL_TIMEOUT } else { self.election_time() };
-        match timeout(self.host(), wait_max, self.catch_up(|| api.is_http())).await {
+        // A lease that outlasts an election must also outlast this wait and the move to another node.
+        let may_renew = matches!(intent, Intent::Route(Operation::RenewLease | Operation::EtcdStream));
+        let usual_wait = if is_native { self.election_time() } else { CALL_TIMEOUT };
+        let wait_max = if may_renew { self.host().election_timeout() / 2 } else { usual_wait };
+        let may_retry = || api.is_http() && (row.permission == Permission::Roles || !self.is_cut_off());
+        match timeout(self.host(), wait_max, self.catch_up(may_retry)).await {
             Some(Err(refusal)) if intent.is_stale_read() && refusal.is_transient() => Err(Refusal::Recovering),
             Some(outcome) => outcome,
+            None if better_node.is_some() => redirect(better_node),
             None if self.host().leader().is_ok() => Err(Refusal::Behind),
-            None if is_write => Err(not_leader(None, &members.view().members).into()),
-            None => Err(Refusal::Recovering),
+            None if is_replaying(self.host()) && row.repeat != Repeat::InSession => Err(Refusal::Recovering),
+            None => redirect(None),
         }
     }
 
@@ -77,7 +89,7 @@ impl<H: GateHost> Gate<H> {
     }
 
     /// Waits until the state has every write that was acknowledged before this call.
-    pub(super) async fn catch_up(&self, may_retry: impl Fn() -> bool) -> Result<(), Refusal> {
+    async fn catch_up(&self, may_retry: impl Fn() -> bool) -> Result<(), Refusal> {
         while let Err(refusal) = self.0.readable(ReadLevel::Linearizable, None).await {
             if refusal == Refusal::Stopping || !refusal.is_transient() || !may_retry() {
                 return Err(refusal);
@@ -88,7 +100,7 @@ impl<H: GateHost> Gate<H> {
         Ok(())
     }
 
-    pub(super) fn is_cut_off(&self) -> bool {
+    fn is_cut_off(&self) -> bool {
         self.host().leader().is_err_and(|time_without| time_without >= self.election_time())
     }
 

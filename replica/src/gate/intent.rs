@@ -1,6 +1,6 @@
 //! Finds the row of a request. The matches have no wildcard, so a request without a row does not compile.
 
-use super::operations::{Operation, Permission, RateClass, Resource, Row};
+use super::operations::{Currency, Operation, Permission, RateClass, Resource, Row};
 use protocol::Request;
 use protocol::internal::control::{cut_over, request::Kind as Control, step};
 use protocol::internal::operations::request::Kind as Operate;
@@ -32,6 +32,8 @@ impl Intent<'_> {
                 row if row.permission == Permission::Roles && row.rate != RateClass::Parts => {
                     Row { rate: RateClass::Parts, resource: Resource::Nothing, ..row }
                 }
+                // A follower forwards this call, and the leader does not see its credential.
+                row if operation == Operation::ChangeMembers => Row { state: Currency::Current, ..row },
                 row => row,
             },
             Intent::Request(request) => of_request(request).row(),

@@ -145,23 +145,23 @@ operations! {
     CloseSession           Roles     Recovered Free    Nothing       Idempotent Denials "session";
     Compact                Root      Current   Counted Nothing       Idempotent Always  "compact";
     Status                 Monitor   Any       Free    Nothing       Read       Denials "show";
-    ChangeMembers          Root      Current   Counted Nothing       Never      Notable "change_members";
     NodeConfig             Root      Current   Counted Nothing       Read       Denials "show";
-    // This is the remedy for a leader that cannot apply entries, and whose state is therefore not current.
+    // These are remedies for a leader that cannot catch up. The service checks the role again on a current state.
+    ChangeMembers          Root      Recovered Counted Nothing       Never      Notable "change_members";
     TransferLeader         Root      Recovered Counted Nothing       Idempotent Always  "transfer_leader";
     // The service checks these, because a retry must get its response even if it has removed the caller's role.
     ShowAccess             Roles     Recovered Counted Nothing       Read       Denials "show";
-    AddUser                Roles     Recovered Counted Nothing       InSession  Always  "add_user";
-    DeleteUser             Roles     Recovered Counted Nothing       InSession  Always  "delete_user";
-    SetPassword            Roles     Recovered Counted Nothing       InSession  Always  "set_password";
-    GrantRole              Roles     Recovered Counted Nothing       InSession  Always  "grant_role";
-    RevokeRole             Roles     Recovered Counted Nothing       InSession  Always  "revoke_role";
-    AddRole                Roles     Recovered Counted Nothing       InSession  Always  "add_role";
-    DeleteRole             Roles     Recovered Counted Nothing       InSession  Always  "delete_role";
-    GrantPermission        Roles     Recovered Counted Nothing       InSession  Always  "grant_permission";
-    RevokePermission       Roles     Recovered Counted Nothing       InSession  Always  "revoke_permission";
-    EnableAccess           Roles     Recovered Counted Nothing       InSession  Always  "enable_access_control";
-    DisableAccess          Roles     Recovered Counted Nothing       InSession  Always  "disable_access_control";
+    AddUser                Roles     Current   Counted Nothing       InSession  Always  "add_user";
+    DeleteUser             Roles     Current   Counted Nothing       InSession  Always  "delete_user";
+    SetPassword            Roles     Current   Counted Nothing       InSession  Always  "set_password";
+    GrantRole              Roles     Current   Counted Nothing       InSession  Always  "grant_role";
+    RevokeRole             Roles     Current   Counted Nothing       InSession  Always  "revoke_role";
+    AddRole                Roles     Current   Counted Nothing       InSession  Always  "add_role";
+    DeleteRole             Roles     Current   Counted Nothing       InSession  Always  "delete_role";
+    GrantPermission        Roles     Current   Counted Nothing       InSession  Always  "grant_permission";
+    RevokePermission       Roles     Current   Counted Nothing       InSession  Always  "revoke_permission";
+    EnableAccess           Roles     Current   Counted Nothing       InSession  Always  "enable_access_control";
+    DisableAccess          Roles     Current   Counted Nothing       InSession  Always  "disable_access_control";
     // admin.proto. An order is signed with the key of the CA, and an enrolment contains a token.
     ShowCertificates       Client    Any       Free    Nothing       Read       Denials "maintain";
     OrderCertificates      Client    Any       Counted Nothing       Never      Always  "change_node_certificates";
@@ -169,7 +169,7 @@ operations! {
     FetchIssuer            Member    Recovered Free    Nothing       Read       Denials "maintain";
     OpenSnapshot           Root      Current   Counted Nothing       Read       Always  "save_snapshot";
     OpenStaleSnapshot      Root      Recent    Counted Nothing       Read       Always  "save_snapshot";
-    ReadSnapshot           Root      Recovered Counted Nothing       Read       Denials "maintain";
+    ReadSnapshot           Root      Recovered Free    Nothing       Read       Denials "maintain";
     CloseSnapshot          Root      Recovered Free    Nothing       Read       Denials "maintain";
     CompareState           Member    Any       Free    Nothing       Read       Denials "maintain";
     LogEnd                 Client    Any       Counted Inspections   Read       Denials "maintain";

@@ -128,3 +128,26 @@ fn a_denial_is_confirmed_so_that_a_fresh_role_works() {
         assert_eq!(node.enter(user("guest", api), operation).err(), None, "{operation:?} {api:?}");
     }
 }
+
+#[test]
+fn a_node_that_is_far_behind_refuses_in_time() {
+    for (operation, api) in through_all_apis(&[&CURRENT]) {
+        let node = Node::new();
+        node.script().leader = Leader::FarAhead;
+        assert!(node.enter(user("admin", api), operation).is_err_and(|it| it.is_transient()), "{operation:?} {api:?}");
+        assert!(node.script().now < Duration::from_secs(8));
+    }
+    let node = Node::crashed(Leader::FarAhead);
+    assert_eq!(node.enter(user("admin", Api::Grpc), RenewLease).err(), Some(Refusal::Behind));
+    assert!(node.script().now < Duration::from_secs(1), "the lease must be renewed elsewhere in time");
+}
+
+#[test]
+fn a_follower_forwards_no_change_for_a_credential_that_it_may_not_know_to_be_revoked() {
+    for (operation, has_just_started) in [(GrantRole, false), (ChangeMembers, false), (Put, true)] {
+        let node = Node::new();
+        node.script().is_revocation_committed = true;
+        node.script().has_just_started = has_just_started;
+        assert_eq!(code(node.enter(user("admin", Api::Grpc), operation)), Some(ErrorCode::Permission), "{operation:?}");
+    }
+}

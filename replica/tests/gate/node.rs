@@ -60,6 +60,8 @@ pub(super) struct Script {
     /// The rate is exceeded before this time.
     pub(super) rate_exceeded_until: Duration,
     pub(super) lacks_slots: bool,
+    /// The node has started after a graceful shutdown, and has not heard from a leader yet.
+    pub(super) has_just_started: bool,
     /// The cluster has revoked all certificates. The node learns that when it catches up.
     pub(super) is_revocation_committed: bool,
     pub(super) charges: usize,
@@ -298,7 +300,7 @@ impl ServiceHost for Host {
     }
 
     fn age(&self) -> Option<Duration> {
-        None
+        (!self.has_gone_back() && !self.script.lock().has_just_started).then_some(Duration::ZERO)
     }
 
     fn has_gone_back(&self) -> bool {

@@ -9,8 +9,8 @@ use tonic::{Code, Status};
 use transport::proto::client as wire;
 use wire::ErrorCode;
 
-/// Marks the status of a write that was applied. etcd has no such error, so the status says that its outcome is unknown.
-pub(super) const APPLIED: &str = "raftkv-applied";
+/// Marks the status of a request that may have been applied, for the JSON gateway.
+pub(super) const MAY_BE_APPLIED: &str = "raftkv-may-be-applied";
 
 macro_rules! errors {
     ($($(#[$about:meta])* $name:ident = $code:ident $text:literal;)*) => {
@@ -94,6 +94,12 @@ pub(super) fn limit_reached(reason: &str) -> Status {
     status
 }
 
+pub(super) fn outcome_unknown() -> Status {
+    let mut status = timed_out();
+    status.metadata_mut().insert(MAY_BE_APPLIED, MetadataValue::from_static("true"));
+    status
+}
+
 /// Converts a service error to the matching etcd error. An error that has no equivalent in etcd
 /// keeps its own message.
 pub(crate) fn status_of(refusal: Refusal) -> Status {
@@ -111,11 +117,7 @@ pub(crate) fn status_of(refusal: Refusal) -> Status {
         // A transaction that is nested too deeply for raftkv has more operations than etcd allows
         // at that level.
         Refusal::Transaction(TransactionError::TooDeep) => too_many_operations(),
-        Refusal::ResponseLost => {
-            let mut status = timed_out();
-            status.metadata_mut().insert(APPLIED, MetadataValue::from_static("true"));
-            status
-        }
+        Refusal::ResponseLost => outcome_unknown(),
         Refusal::Coded(_) if refusal.is_from_removed_node() => try_another_member(),
         Refusal::Recovering | Refusal::Transaction(_) | Refusal::Coded(_) => status_of_code(&refusal.into_wire()),
     }
@@ -134,7 +136,7 @@ fn status_of_code(error: &wire::Error) -> Status {
         ErrorCode::Permission => permission_denied(),
         ErrorCode::Corrupt => corrupt(),
         ErrorCode::NotLeader => no_leader(),
-        ErrorCode::OutcomeUnknown | ErrorCode::Timeout => timed_out(),
+        ErrorCode::OutcomeUnknown | ErrorCode::Timeout => outcome_unknown(),
         ErrorCode::Unavailable => Status::unavailable(format!("etcdserver: {}", error.message)),
         ErrorCode::Unsupported => Status::unimplemented(error.message.clone()),
         ErrorCode::Invalid => Status::invalid_argument(error.message.clone()),

@@ -23,13 +23,16 @@ use protocol::internal::operations::{Empty, Report, request::Kind};
 use raft::Changed;
 use replica::internal::gate::{self, ELECTION_TIMEOUTS};
 use replica::internal::requests::{Refused, RequestLimits};
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::sync::watch;
+use std::time::{Duration, Instant};
+use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
 /// How long another member may take to tell its time. A client whose login has expired waits for that.
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long that time is used, which extends a login by as much.
+const CLOCK_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// The entrance for requests.
 pub(crate) struct Gate {
@@ -40,6 +43,7 @@ pub(crate) struct Gate {
     pub(crate) accounts: Arc<Accounts>,
     pub(crate) runtime: tokio::runtime::Handle,
     executor: Arc<Executor>,
+    clocks: Mutex<HashMap<u64, (Instant, Option<u64>)>>,
 }
 
 impl Gate {
@@ -51,6 +55,7 @@ impl Gate {
             accounts: executor.node.accounts.clone(),
             runtime: executor.node.runtime.clone(),
             executor,
+            clocks: Mutex::default(),
         })
     }
 
@@ -61,7 +66,16 @@ impl Gate {
 
     /// Reads the wall clock of another member, in milliseconds since 1970.
     pub(crate) async fn clock_of(&self, member: transport::proto::client::Member) -> Option<u64> {
-        self.executor.operate(&member, Kind::Report(Empty {}), CLOCK_TIMEOUT).await.map(|it: Report| it.now_ms)
+        // All clients may present their tokens at once, so they share one reading.
+        let mut clocks = self.clocks.lock().await;
+        clocks.retain(|_, (read_at, _)| read_at.elapsed() < CLOCK_AGE_MAX);
+        if let Some((_, now_ms)) = clocks.get(&member.id) {
+            return *now_ms;
+        }
+        let now_ms =
+            self.executor.operate(&member, Kind::Report(Empty {}), CLOCK_TIMEOUT).await.map(|it: Report| it.now_ms);
+        clocks.insert(member.id, (Instant::now(), now_ms));
+        now_ms
     }
 
     pub(crate) fn memory(&self) -> &Memory {

@@ -77,14 +77,18 @@ impl Ticket {
     pub(crate) async fn control(&self, request: Control) -> Result<control::Reply, Refusal> {
         let part = self.part(Intent::Control(&request)).await?;
         let deadline = Instant::now() + CALL_TIMEOUT;
+        let mut doubt = None;
         loop {
             let late = |_| Err(Refusal::new(ErrorCode::Timeout, "the leader has not responded in time"));
-            match timeout_at(deadline, part.attempt_control(&request)).await.unwrap_or_else(late) {
-                Err(it) if it.is_transient() && Instant::now() + RETRY_INTERVAL < deadline => {
-                    sleep(RETRY_INTERVAL).await
+            let outcome = timeout_at(deadline, part.attempt_control(&request)).await.unwrap_or_else(late);
+            match outcome {
+                Err(lost) if lost.code() == ErrorCode::OutcomeUnknown && Instant::now() < deadline => {
+                    doubt = Some(lost)
                 }
-                outcome => return part.finish(outcome),
+                Err(refusal) if refusal.is_transient() && Instant::now() + RETRY_INTERVAL < deadline => {}
+                Ok(_) | Err(_) => return part.finish(outcome.map_err(|refusal| doubt.unwrap_or(refusal))),
             }
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -96,7 +100,7 @@ impl Ticket {
         match self.executor.ask(&leader, &control::Request { kind: Some(request.clone()), user }).await {
             Ok(reply) => Message::decode(reply).map_err(|cause| Refusal::new(ErrorCode::Internal, cause.to_string())),
             Err(AdminError::Node(refused)) => Err(refused.into()),
-            Err(AdminError::Broken(cause)) => Err(Refusal::new(ErrorCode::Unavailable, cause)),
+            Err(AdminError::Broken(cause)) => Err(Refusal::new(ErrorCode::OutcomeUnknown, cause)),
         }
     }
 

@@ -12,6 +12,7 @@ use super::local_node::LocalNode;
 use super::sharing::accounts::note_limit;
 use super::sharing::load::Tally;
 use protocol::internal::Source;
+use replica::internal::gate::Operation::{Delete, Get, Put, Transaction};
 use replica::internal::gate::{Api, Caller, Intent, Logged, Principal, RateClass, Record, Refusal, Row};
 use request_times::Timing;
 use serde_json::{Value, json};
@@ -52,7 +53,8 @@ impl RequestRecord {
             details: details.map(Box::new),
             tally: node.load.count(client.as_ref().filter(|_| row.rate != RateClass::Parts), intent),
             timing: is_timed.then(|| node.times.begin(is_write)).flatten(),
-            is_measured: matches!(intent, Intent::Get(_) | Intent::Request(_)),
+            is_measured: is_timed
+                || matches!(intent, Intent::Request(_) | Intent::Route(Get | Put | Delete | Transaction)),
             client,
         }
     }

@@ -55,9 +55,10 @@ async fn bad_calls_get_the_errors_of_etcd() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_that_needs_a_leader_is_refused_without_one() {
-    let mut cluster = Cluster::provision(3);
-    cluster.nodes[0].start();
-    eventually("the node runs", || cluster.nodes[0].status()).await;
+    let mut cluster = Cluster::start(2).await;
+    KvClient::new(grpc(&cluster, &cluster.nodes[0], true).await).put(put("k", "v")).await.unwrap();
+    cluster.nodes[1].kill();
+    eventually("no leader", async || cluster.nodes[0].status().await.filter(|it| it.leader.is_none())).await;
     let mut kv = KvClient::new(grpc(&cluster, &cluster.nodes[0], true).await);
     let stale = RangeRequest { serializable: true, ..get("k") };
     kv.range(stale.clone()).await.unwrap();

@@ -96,7 +96,7 @@ fn requests(operation: Operation) -> Requests {
                 range: range("absent"),
                 ..default()
             })))
-            .http("POST /v1/txn", r#"{"then": [{"delete": {"key": "absent"}}]}"#)
+            .http("POST /v1/txn", r#"{"then": [{"del": {"key": "absent"}}]}"#)
             .etcd("Txn", &["kv/txn"], json!({ "success": [{ "request_delete_range": { "key": "YWJzZW50" } }] })),
         Operation::ReadTransaction => send
             .call(transaction(wire::operation::Kind::Range(wire::ScanRequest { range: range(KEY), ..default() })))

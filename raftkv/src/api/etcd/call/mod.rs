@@ -8,7 +8,7 @@ pub(super) mod deadline;
 mod leader;
 
 use super::EtcdApi;
-use super::errors::timed_out;
+use super::errors::outcome_unknown;
 use crate::service::gate::Refusal;
 use etcd_api::etcdserverpb::ResponseHeader;
 use raft::LogIndex;
@@ -41,7 +41,7 @@ impl EtcdApi {
     /// Waits until this node has applied a write, and returns the response header.
     pub(super) async fn applied(&self, header: Option<wire::Header>) -> Result<ResponseHeader, Status> {
         let wire::Header { revision, index } = header.unwrap_or_default();
-        self.ticket.applied(LogIndex(index)).await.then(|| self.header(revision)).ok_or_else(timed_out)
+        self.ticket.applied(LogIndex(index)).await.then(|| self.header(revision)).ok_or_else(outcome_unknown)
     }
 }
 

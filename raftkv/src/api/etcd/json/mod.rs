@@ -7,7 +7,7 @@
 
 mod responses;
 
-use super::errors::{APPLIED, request_too_large};
+use super::errors::{MAY_BE_APPLIED, request_too_large};
 use super::grpc::{SMALL_BYTES_MAX, service_and_method, start_message};
 use super::methods::{METHODS, Method};
 use super::{ClientLink, EtcdService};
@@ -159,7 +159,7 @@ fn error_json(status: &Status) -> serde_json::Value {
 pub(crate) fn refused(status: &Status) -> Response {
     let code = match status.code() {
         // HTTP clients take 503 to mean that nothing has happened.
-        _ if status.metadata().contains_key(APPLIED) => StatusCode::GATEWAY_TIMEOUT,
+        _ if status.metadata().contains_key(MAY_BE_APPLIED) => StatusCode::GATEWAY_TIMEOUT,
         Code::Ok => StatusCode::OK,
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
         Code::Unauthenticated => StatusCode::UNAUTHORIZED,

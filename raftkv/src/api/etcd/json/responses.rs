@@ -177,7 +177,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_large_message_becomes_the_same_json_in_parts_however_it_is_cut() {
-        let method = &crate::api::etcd::json::methods()["kv/range"];
+        let method = &crate::api::etcd::json::methods()["/etcdserverpb.KV/Range"];
         let kvs = vec![KeyValue { key: "k".into(), value: vec![7; 999].into(), ..KeyValue::default() }; 400];
         let header = Some(ResponseHeader { revision: 9, ..ResponseHeader::default() });
         let bare = RangeResponse { kvs, ..RangeResponse::default() };

@@ -1,8 +1,9 @@
 //! Reads and writes the messages of `LeaseKeepAlive` without tonic, whose buffers cost more than a
 //! renewal does if the client opens a stream for it.
 
-use crate::api::etcd::EtcdApi;
 use crate::api::etcd::grpc::{PREFIX_BYTES, STREAMED_BYTES_MAX, announced_length, decode, respond};
+use crate::api::etcd::{EtcdApi, status_of};
+use crate::service::gate::{Intent, Operation};
 use axum::body::Body;
 use axum::http::HeaderMap;
 use axum::response::Response;
@@ -20,6 +21,10 @@ const JOINED_BYTES_MAX: usize = 32 << 10;
 impl EtcdApi {
     /// Serves a call of the method `LeaseKeepAlive`.
     pub(in crate::api::etcd) async fn serve_keep_alives(&self, headers: HeaderMap, body: Body) -> Response {
+        // The responses name the revision from before their renewals, which must not have gone back.
+        if let Err(refusal) = self.ticket.admitted.part(Intent::Route(Operation::RenewLease)).await {
+            return status_of(refusal).into_http();
+        }
         let ended = self.end_of_stream();
         let mut requests = self.requests(headers, body).fuse();
         let first = requests.next().now_or_never().flatten();
