@@ -136,6 +136,7 @@ fn status(status: &Status) -> wire::StatusReply {
         leader: status.leader.unwrap_or(0),
         commit: status.commit,
         applied: status.applied,
+        log_last: status.log_last,
         revision: status.revision,
         state_hash: status.state_hash.clone().into(),
         members: status.members.iter().map(member).collect(),
