@@ -54,7 +54,6 @@ use replica::internal::shutdown::shut_down;
 use std::sync::Arc;
 use stopping::Stopping;
 use storage::identity::DataDirectory;
-use storage::wal::LogStore;
 use storage::wal::disk::Disk;
 use threads::Threads;
 use tokio::sync::{mpsc, watch};

@@ -1,6 +1,6 @@
 //! Checks the tokens of clients. Unlike a certificate, a token means nothing without the state.
 
-use super::{Api, Caller, Gate, GateHost, Intent, Operation, Permission, Principal, Refusal};
+use super::{Api, Caller, Currency, Gate, GateHost, Intent, Operation, Permission, Principal, Refusal};
 use crate::cluster::migration::{is_barred, login_needs_certificate};
 use crate::serving::requests::removed;
 use crate::serving::service::{is_replaying, read_failed};
@@ -58,9 +58,14 @@ impl<H: GateHost> Gate<H> {
             let found = self.host().blocking(move || reader.get(key.as_ref(), None)).await;
             found.map_err(|cause| read_failed(self.host(), cause))
         };
-        self.prepare_for(operation).await?;
+        let prepared = self.prepare_for(operation).await;
+        // Without a leader, a recovered state can still tell that a token is only for metrics.
+        if is_replaying(self.host()) || self.host().is_removed() {
+            prepared.clone()?;
+        }
         let mut found = look_up().await?;
         if found.is_none() {
+            prepared.clone()?;
             // Another member may have just created the token.
             self.make_current(Api::Http, Intent::Route(operation)).await?;
             found = look_up().await?;
@@ -69,7 +74,7 @@ impl<H: GateHost> Gate<H> {
         let row = serde_json::from_slice::<TokenRow>(&found.ok_or_else(|| invalid(unknown))?.value).ok();
         match (row.as_ref().and_then(TokenRow::as_metrics_token), row) {
             (Some(row), _) if row.is_of(secret) => Ok(Principal::Monitor(row.name.into())),
-            (None, Some(row)) if row.is_of(secret) => Ok(Principal::User(row.name.into())),
+            (None, Some(row)) if row.is_of(secret) => prepared.map(|()| Principal::User(row.name.into())),
             _ => Err(invalid("this token is invalid")),
         }
     }
@@ -119,9 +124,9 @@ impl<H: GateHost> Gate<H> {
             _ if self.host().is_removed() => Err(removed(self.host().members().own()).into()),
             // Monitoring must work during an outage, even with the tokens of an earlier state.
             true if row.permission == Permission::Monitor => self.settle().await,
-            true => self.make_current(Api::Http, Intent::Route(operation)).await,
-            false if self.needs_leader(Api::Http, &row) => self.settle().await,
-            false => Ok(()),
+            false if row.state == Currency::Recent => self.settle().await,
+            false if !self.needs_leader(Api::Http, &row) => Ok(()),
+            true | false => self.make_current(Api::Http, Intent::Route(operation)).await,
         }
     }
 }

@@ -34,7 +34,10 @@ impl<H: GateHost> Gate<H> {
         row: &Row,
         keys: Option<&wire::KeyRange>,
     ) -> Result<(), Refusal> {
-        if row.state == Currency::Current || (row.state == Currency::Recovered && is_replaying(self.host())) {
+        // The route of a transaction does not tell yet whether it writes, or only reads stale data.
+        let is_write = matches!(intent, Intent::Request(_)) && self.needs_leader(caller.api, row);
+        if row.state == Currency::Current || is_write || (row.state == Currency::Recovered && is_replaying(self.host()))
+        {
             self.make_current(caller.api, intent).await?;
         } else if let Err(behind) = self.settle().await {
             // Even a state that is behind can deny a request.
@@ -98,6 +101,12 @@ impl<H: GateHost> Gate<H> {
         }
         self.host().note_recovered();
         Ok(())
+    }
+
+    /// Whether the node has lost touch with the leader, so that a request may wait while a revocation is applied.
+    #[must_use]
+    pub fn is_outdated(&self) -> bool {
+        self.host().age().is_none_or(|age| age > self.host().election_timeout())
     }
 
     fn is_cut_off(&self) -> bool {

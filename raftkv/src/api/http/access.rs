@@ -125,7 +125,7 @@ impl HttpApi {
         self.gate.enter(Caller { principal, source, api }, Intent::Route(operation)).await
     }
 
-    /// Returns the bearer token that has to stay valid while the response to this request is streamed.
+    /// Returns the bearer token that has to stay valid until the response to this request has been sent.
     pub(super) fn lasting_token(
         &self,
         connection: &Connection,
@@ -134,13 +134,15 @@ impl HttpApi {
     ) -> Option<Arc<str>> {
         use Operation::{EtcdStream, Events, Observe, OpenSnapshot, Scan, Watch};
         let is_stream = matches!(operation, EtcdStream | Events | Observe | OpenSnapshot | Scan | Watch);
-        let token = (is_stream && self.certified(connection).is_none()).then(|| bearer_token(head))??;
-        pki::token::parse(token).map(|_| token.into())
+        let is_open = matches!(operation, Operation::Probe | Operation::HealthCheck | Operation::LogIn);
+        let token = bearer_token(head).filter(|_| !is_open && self.certified(connection).is_none())?;
+        pki::token::parse(token).filter(|_| is_stream || self.gate.rules.is_outdated()).map(|_| token.into())
     }
 
     /// Aborts a response at its first part after the token has expired or was revoked.
     pub(super) fn while_valid(&self, token: Option<Arc<str>>, response: Response) -> Response {
-        let Some(token) = token.filter(|_| response.body().size_hint().exact().is_none()) else { return response };
+        let has_data = response.status().is_success() && !response.body().is_end_stream();
+        let Some(token) = token.filter(|_| has_data) else { return response };
         let gate = self.gate.clone();
         let check = move |frame| {
             let gate = gate.clone();

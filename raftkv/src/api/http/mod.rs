@@ -92,8 +92,8 @@ impl HttpApi {
     async fn serve_call(self: Arc<Self>, method: &etcd::Method, on: Arc<Connection>, request: Request) -> Response {
         let (head, body) = request.into_parts();
         let admit = || self.admit(&on, &head, Api::Grpc, method.operation);
-        let response = self.etcd.serve(method, &on.link, &head, body, admit).await;
-        self.while_valid(self.lasting_token(&on, &head, method.operation), response)
+        let token = self.lasting_token(&on, &head, method.operation);
+        self.while_valid(token, self.etcd.serve(method, &on.link, &head, body, admit).await)
     }
 
     fn router(api: Arc<HttpApi>) -> Router {
@@ -146,12 +146,12 @@ async fn pass_gate(
     next: Next,
 ) -> Response {
     let (mut head, body) = request.into_parts();
+    let token = api.lasting_token(&connection, &head, operation);
     let ticket = match api.admit(&connection, &head, Api::Http, operation).await {
         Ok(ticket) => ticket,
         Err(refusal) if etcd::is_grpc(&head.headers) => return etcd::status_of(refusal).into_http(),
         Err(refusal) => return Problem::from(refusal).into_response(),
     };
-    let token = api.lasting_token(&connection, &head, operation);
     head.extensions.insert(ticket.clone());
     hold_slot(ticket, api.while_valid(token, next.run(Request::from_parts(head, body)).await))
 }

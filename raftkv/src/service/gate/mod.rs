@@ -19,6 +19,8 @@ use super::host::ServerHost;
 use super::sharing::accounts::Accounts;
 use super::sharing::limits::SharedLimits;
 use super::sharing::memory::Memory;
+use futures_util::future::{BoxFuture, FutureExt, Shared};
+use parking_lot::Mutex;
 use protocol::internal::operations::{Empty, Report, request::Kind};
 use raft::Changed;
 use replica::internal::gate::{self, ELECTION_TIMEOUTS};
@@ -26,13 +28,16 @@ use replica::internal::requests::{Refused, RequestLimits};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::{Mutex, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// How long another member may take to tell its time. A client whose login has expired waits for that.
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long that time is used, which extends a login by as much.
 const CLOCK_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// All clients may present their tokens at once, so they share one reading.
+type ClockReading = Shared<BoxFuture<'static, Option<u64>>>;
 
 /// The entrance for requests.
 pub(crate) struct Gate {
@@ -43,7 +48,7 @@ pub(crate) struct Gate {
     pub(crate) accounts: Arc<Accounts>,
     pub(crate) runtime: tokio::runtime::Handle,
     executor: Arc<Executor>,
-    clocks: Mutex<HashMap<u64, (Instant, Option<u64>)>>,
+    clocks: Mutex<HashMap<u64, (Instant, ClockReading)>>,
 }
 
 impl Gate {
@@ -65,17 +70,14 @@ impl Gate {
     }
 
     /// Reads the wall clock of another member, in milliseconds since 1970.
-    pub(crate) async fn clock_of(&self, member: transport::proto::client::Member) -> Option<u64> {
-        // All clients may present their tokens at once, so they share one reading.
-        let mut clocks = self.clocks.lock().await;
-        clocks.retain(|_, (read_at, _)| read_at.elapsed() < CLOCK_AGE_MAX);
-        if let Some((_, now_ms)) = clocks.get(&member.id) {
-            return *now_ms;
-        }
-        let now_ms =
-            self.executor.operate(&member, Kind::Report(Empty {}), CLOCK_TIMEOUT).await.map(|it: Report| it.now_ms);
-        clocks.insert(member.id, (Instant::now(), now_ms));
-        now_ms
+    pub(crate) fn clock_of(&self, member: transport::proto::client::Member) -> ClockReading {
+        let mut clocks = self.clocks.lock();
+        clocks.retain(|_, (asked_at, _)| asked_at.elapsed() < CLOCK_AGE_MAX);
+        let entry = clocks.entry(member.id);
+        let executor = self.executor.clone();
+        let report = async move { executor.operate::<Report>(&member, Kind::Report(Empty {}), CLOCK_TIMEOUT).await };
+        let read = || tokio::spawn(report).map(|report| Some(report.ok()??.now_ms)).boxed().shared();
+        entry.or_insert_with(|| (Instant::now(), read())).1.clone()
     }
 
     pub(crate) fn memory(&self) -> &Memory {

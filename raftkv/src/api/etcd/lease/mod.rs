@@ -10,7 +10,6 @@ use etcd_api::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest,
     LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use futures_util::stream::StreamExt;
 use tonic::Status;
 use transport::proto::client as wire;
 use wire::ErrorCode;

@@ -24,6 +24,7 @@ pub(crate) async fn call(
 async fn answer(api: &HttpApi, connection: &Connection, path: &str, request: Request) -> Result<Response, Status> {
     let (head, body) = request.into_parts();
     let method = Method::of_json(path).ok_or_else(|| Status::not_found("Not Found"))?;
+    let token = api.lasting_token(connection, &head, method.operation);
     let ticket = api.admit(connection, &head, Api::EtcdJson, method.operation).await.map_err(status_of)?;
     let (text, _memory) =
         api.json(&ticket, body, api.etcd_json.bytes_max(method)).await.map_err(Problem::into_status)?;
@@ -31,6 +32,5 @@ async fn answer(api: &HttpApi, connection: &Connection, path: &str, request: Req
         JsonAnswer::Parts(parts) => Body::from_stream(parts),
         JsonAnswer::Whole(json) => api.hold(&ticket, json.into(), false).map_err(status_of)?.into(),
     };
-    let response = ([(header::CONTENT_TYPE, "application/json")], body).into_response();
-    Ok(api.while_valid(api.lasting_token(connection, &head, method.operation), response))
+    Ok(api.while_valid(token, ([(header::CONTENT_TYPE, "application/json")], body).into_response()))
 }
