@@ -64,13 +64,13 @@ fn probes_and_diagnosis_work_at_once_on_a_state_that_has_gone_back() {
 fn etcd_status_is_refused_after_a_crash_until_the_node_has_caught_up() {
     let node = Node::crashed(Leader::Unknown);
     for (leader, refusal) in [
-        (Leader::Unknown, Some(Refusal::Recovering)),
-        (Leader::FarAhead, Some(Refusal::Behind)),
+        (Leader::Unknown, Some(ErrorCode::NotLeader)),
+        (Leader::FarAhead, Some(ErrorCode::Unavailable)),
         (Leader::Confirms, None),
         (Leader::Unknown, None),
     ] {
         node.script().leader = leader;
-        assert_eq!(node.enter(user("admin", Api::Grpc), EtcdStatus).err(), refusal, "{leader:?}");
+        assert_eq!(code(node.enter(user("admin", Api::Grpc), EtcdStatus)), refusal, "{leader:?}");
     }
 }
 
