@@ -1,7 +1,7 @@
 //! Handles all client requests, whichever protocol they arrive on.
 //!
 //! Each API translates between its own messages and the types [`Request`] and [`Response`], and the
-//! [gate](crate::gate) passes the requests to a [`Service`]. So limits, read levels, errors and replies are
+//! gate passes the requests to a [`Service`]. So limits, read levels, errors and replies are
 //! the same for every API.
 //!
 //! Writes go to the driver with a *waiter*, a callback that responds to the client. Linearizable
