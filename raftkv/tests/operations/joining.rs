@@ -87,6 +87,14 @@ async fn a_cluster_grows_replaces_every_node_and_shrinks_with_a_linearizable_his
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_issuer_outlasts_the_only_member_that_had_it() {
+    let mut cluster = Cluster::start(1).await;
+    replace_first(&mut cluster, "n2", Kill::Never).await;
+    cluster.grow("n3").await;
+    cluster.sh("raftkv-cli member remove n2; ls out/n3/issuer.key");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn one_of_seven_is_replaced_with_the_key_of_the_ca() {
     let mut cluster = Cluster::provision(7);
     cluster.nodes.drain(..3);

@@ -47,6 +47,9 @@ pub(super) async fn apply(
     dry_run: bool,
     globals: &Globals,
 ) -> Result<MemberChange, Failure> {
+    if !dry_run && let Some(MemberEdit::Remove(leaving)) = edits.last() {
+        super::issuer::wait_for_copy(client, *leaving).await;
+    }
     let mut outcome = client.change_members(edits.clone(), dry_run).await;
     // The leader was waiting, for example for a learner to catch up. A dry run reveals whether the
     // change would be unsafe even after a longer wait, which the user should know.

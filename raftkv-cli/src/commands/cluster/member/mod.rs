@@ -3,6 +3,7 @@
 mod add;
 mod change;
 mod invite;
+mod issuer;
 mod list;
 mod replace;
 mod replacement_record;

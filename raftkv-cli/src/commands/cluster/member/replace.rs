@@ -203,6 +203,13 @@ async fn swap(client: &Client, old: &Member, name: &str, globals: &Globals) -> R
         return Err(Failure::new(Code::Unavailable, format!("{name} does not respond at {} yet", new.client_address)));
     }
     let names = names(client).await;
+    let is_only_voter = members.iter().all(|member| member.id == old.id || member.kind != "voter");
+    if is_only_voter && let [promotion, removal] = &edits[..] {
+        // The new member can copy the issuing certificate only while both members are voters.
+        let before = apply(client, vec![promotion.clone()], &names, false, globals).await?.before;
+        let removed = apply(client, vec![removal.clone()], &names, false, globals).await?;
+        return show(&MemberChange { before, ..removed }, &names, globals);
+    }
     show(&apply(client, edits, &names, false, globals).await?, &names, globals)
 }
 
