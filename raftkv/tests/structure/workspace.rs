@@ -99,7 +99,7 @@ const EDGES: &[(&str, &[&str])] = &[
 const CORE_DEPENDENCIES: &[&str] = &["bytes"];
 
 /// Folders without a package that `docs/architecture.md` must still mention.
-const OTHER_FOLDERS: &[&str] = &["deploy", "docs", "scripts"];
+const OTHER_FOLDERS: &[&str] = &["deploy", "docs", "scripts", "testbed"];
 
 /// Folders that tools create. Their files are not part of the workspace.
 const FOLDERS_NOT_SEARCHED: &[&str] = &["target", "node_modules"];

@@ -9,6 +9,6 @@ require (
 	k8s.io/apiserver v0.37.3
 )
 
-require raftkv/nodes v0.0.0
+require raftkv/testbed v0.0.0
 
-replace raftkv/nodes => ../nodes
+replace raftkv/testbed => ../../../../testbed

@@ -12,7 +12,7 @@ import (
 	"go.etcd.io/etcd/tests/v3/framework/e2e"
 	intf "go.etcd.io/etcd/tests/v3/framework/interfaces"
 
-	"raftkv/nodes"
+	"raftkv/testbed/nodes"
 )
 
 // The tests that cannot pass, and why. docs/etcd.md has the same list.

@@ -13,7 +13,7 @@ import (
 	"go.etcd.io/etcd/server/v3/embed"
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
 
-	"raftkv/nodes"
+	"raftkv/testbed/nodes"
 )
 
 // NewTestConfig returns etcd's settings. The tests change only the setting below.

@@ -1,4 +1,4 @@
-// Package nodes starts raftkv clusters for the tests that are written in Go.
+// Package nodes starts clusters for the tests that are written in Go, on loopback or on the test bed.
 // The environment variable RAFTKV names the program.
 package nodes
 
@@ -18,6 +18,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"raftkv/testbed/bed"
 )
 
 const (
@@ -27,19 +29,28 @@ const (
 	portsPerNode = 3
 )
 
-// Cluster is a running cluster on loopback. It is stopped when its test finishes.
+// Cluster is a running cluster. It is stopped when its test finishes.
 type Cluster struct {
 	Nodes []*Node
-	// Dir has a directory and a log for each node.
+	// Dir has the logs, and the output of `raftkv init`.
 	Dir string
 	// CA, Cert and Key are the paths of a client's TLS files.
 	CA, Cert, Key string
+	// Program and Environment apply to the nodes that are created from now on.
+	Program     string
+	Environment []string
 }
 
 // Node is one member.
 type Node struct {
 	Dir  string
 	Port int
+	// Machine is 0 for a node on loopback.
+	Machine bed.Machine
+	// Command is the program and its arguments, and Environment has additional variables.
+	Command, Environment []string
+	// Log is the path of the file that receives the node's messages.
+	Log string
 	// Process is nil while the node is stopped.
 	Process *os.Process
 	// Exited receives the exit status of the process.
@@ -48,47 +59,41 @@ type Node struct {
 
 // Status is a part of a node's status page.
 type Status struct {
+	ID int
 	// Leader is 0 if the node knows no leader.
 	Leader      int
 	UnderRepair bool `json:"under_repair"`
 	Revision    int64
+	Standing    string
+	Format      int
 }
 
-// Start creates a cluster and waits for its leader. The settings are lines for the section [node].
+// Start creates a cluster on loopback and waits for its leader. The settings are lines for the section [node].
 func Start(t testing.TB, size int, settings ...string) *Cluster {
 	t.Helper()
-	return StartEdited(t, size, map[string]string{
-		`(?m)^\[node\]$`: "[node]\n" + strings.Join(settings, "\n"),
-		// The default segments would take longer to write than most tests run.
-		`log_segment_mib = \d+`: "log_segment_mib = 4",
-	})
-}
-
-// StartEdited is like Start, but takes the argument of Configure.
-func StartEdited(t testing.TB, size int, edits map[string]string) *Cluster {
-	t.Helper()
-	dir, first := t.TempDir(), freePorts(size*portsPerNode)
-	admin := func(name string) string { return filepath.Join(dir, "admin", name) }
-	cluster := &Cluster{Dir: dir, CA: admin("ca.crt"), Cert: admin("client.crt"), Key: admin("client.key")}
-	arguments := []string{"init", "--dir", dir}
+	cluster := newCluster(t, t.TempDir())
+	first := freePorts(size * portsPerNode)
 	for i := range size {
-		node := &Node{Dir: filepath.Join(dir, fmt.Sprintf("n%d", i+1)), Port: first + i*portsPerNode}
+		node := cluster.newNode(filepath.Join(cluster.Dir, fmt.Sprintf("n%d", i+1)))
+		node.Port = first + i*portsPerNode
 		cluster.Nodes = append(cluster.Nodes, node)
-		arguments = append(arguments, "--node", node.Name()+"="+node.Address())
-	}
-	if output, err := exec.Command(os.Getenv("RAFTKV"), arguments...).CombinedOutput(); err != nil {
-		t.Fatalf("raftkv init: %v\n%s", err, output)
 	}
 	t.Cleanup(func() {
-		cluster.Kill()
 		for _, node := range cluster.Nodes {
 			if t.Failed() {
 				t.Logf("the end of the log of %s:\n%s", node.Name(), node.log())
 			}
 		}
 	})
+	if err := cluster.create(cluster.Dir, "init"); err != nil {
+		t.Fatal(err)
+	}
 	for _, node := range cluster.Nodes {
-		if err := node.Configure(edits); err != nil {
+		if err := node.configure(map[string]string{
+			`(?m)^\[node\]$`: "[node]\n" + strings.Join(settings, "\n"),
+			// The default segments would take longer to write than most tests run.
+			`log_segment_mib = \d+`: "log_segment_mib = 4",
+		}); err != nil {
 			t.Fatal(err)
 		}
 		if err := node.Start(); err != nil {
@@ -97,6 +102,30 @@ func StartEdited(t testing.TB, size int, edits map[string]string) *Cluster {
 	}
 	cluster.WaitLeader(t)
 	return cluster
+}
+
+func newCluster(t testing.TB, dir string) *Cluster {
+	admin := func(name string) string { return filepath.Join(dir, "admin", name) }
+	cluster := &Cluster{Dir: dir, CA: admin("ca.crt"), Cert: admin("client.crt"), Key: admin("client.key"), Program: os.Getenv("RAFTKV")}
+	t.Cleanup(cluster.Kill)
+	return cluster
+}
+
+func (c *Cluster) newNode(dir string) *Node {
+	return &Node{Dir: dir, Command: []string{c.Program, "start", "--dir", dir}, Environment: slices.Clip(c.Environment),
+		Log: filepath.Join(c.Dir, filepath.Base(dir)+".log")}
+}
+
+// create runs `raftkv init` or `raftkv restore` for the nodes.
+func (c *Cluster) create(dir string, arguments ...string) error {
+	arguments = append(arguments, "--dir", dir)
+	for _, node := range c.Nodes {
+		arguments = append(arguments, "--node", node.Name()+"="+node.Address())
+	}
+	if output, err := exec.Command(c.Program, arguments...).CombinedOutput(); err != nil {
+		return fmt.Errorf("raftkv %s: %w\n%s", arguments[0], err, output)
+	}
+	return nil
 }
 
 // WaitLeader waits until all running nodes follow one of them, and returns its index.
@@ -129,6 +158,9 @@ func (c *Cluster) Kill() {
 
 // Address is where etcd's clients connect.
 func (n *Node) Address() string {
+	if n.Machine != 0 {
+		return fmt.Sprintf("%s:%d", n.Machine.Address(), n.Port)
+	}
 	return fmt.Sprintf("127.0.0.1:%d", n.Port)
 }
 
@@ -137,26 +169,38 @@ func (n *Node) Name() string {
 	return filepath.Base(n.Dir)
 }
 
-// Start runs the node, and waits until it responds.
+// Start runs a node of raftkv, and waits until it responds or has exited.
 func (n *Node) Start() error {
-	log, err := os.OpenFile(n.Dir+".log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	if err := n.Launch(); err != nil {
+		return err
+	}
+	if !eventually(func() bool { _, err := n.Status(); return err == nil || len(n.Exited) > 0 }) {
+		return fmt.Errorf("%s does not respond", n.Name())
+	}
+	return nil
+}
+
+// Launch runs the node's command.
+func (n *Node) Launch() error {
+	log, err := os.OpenFile(n.Log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
 	defer log.Close()
-	command := exec.Command(os.Getenv("RAFTKV"), "start", "--dir", n.Dir)
+	command := n.Machine.Command(n.Command[0], n.Command[1:]...)
+	if n.Machine == 0 {
+		command = exec.Command(n.Command[0], n.Command[1:]...)
+		// A test that panics runs no cleanups.
+		command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	}
+	command.Env = append(os.Environ(), n.Environment...)
 	command.Stderr = log
-	// A test that panics runs no cleanups.
-	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := command.Start(); err != nil {
 		return err
 	}
 	exited := make(chan error, 1)
 	go func() { exited <- command.Wait() }()
 	n.Process, n.Exited = command.Process, exited
-	if !eventually(func() bool { _, err := n.Status(); return err == nil || len(exited) > 0 }) {
-		return fmt.Errorf("%s does not respond", n.Name())
-	}
 	return nil
 }
 
@@ -187,8 +231,8 @@ func (n *Node) Wait() error {
 	}
 }
 
-// Configure replaces the matches of each regular expression in the node's configuration file.
-func (n *Node) Configure(edits map[string]string) error {
+// configure replaces the matches of each regular expression in the node's configuration file.
+func (n *Node) configure(edits map[string]string) error {
 	path := filepath.Join(n.Dir, "raftkv.toml")
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -202,7 +246,11 @@ func (n *Node) Configure(edits map[string]string) error {
 
 // Status reads the node's status page.
 func (n *Node) Status() (status Status, err error) {
-	client := http.Client{Timeout: 2 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
+	transport := &http.Transport{DisableKeepAlives: true}
+	if n.Machine != 0 {
+		transport.DialContext = n.Machine.Dial
+	}
+	client := http.Client{Timeout: 2 * time.Second, Transport: transport}
 	response, err := client.Get(fmt.Sprintf("http://127.0.0.1:%d/status", n.Port+2))
 	if err != nil {
 		return status, err
@@ -213,7 +261,7 @@ func (n *Node) Status() (status Status, err error) {
 }
 
 func (n *Node) log() string {
-	text, err := os.ReadFile(n.Dir + ".log")
+	text, err := os.ReadFile(n.Log)
 	if err != nil {
 		return err.Error()
 	}

@@ -1,3 +1,0 @@
-module raftkv/nodes
-
-go 1.26.0
