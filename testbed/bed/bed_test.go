@@ -213,10 +213,22 @@ func TestAProgramHasAWrongClockIsPausedAndCrashes(t *testing.T) {
 	}
 }
 
+func TestTheKernelKillsOnlyAProgramThatExceedsItsMemoryLimit(t *testing.T) {
+	use := func(m Machine, size string) error {
+		return m.Command("dd", "if=/dev/zero", "of=/dev/null", "count=1", "bs="+size).Run()
+	}
+	limit := must(Inject(Fault{Machine: 1, MemoryMiB: 32}))
+	must(0, errors.Join(use(1, "8M"), use(2, "48M")))
+	if err := use(1, "48M"); err == nil || must(limit.Kills()) != 1 {
+		t.Errorf("the program has returned %v after %d kills", err, must(limit.Kills()))
+	}
+	must(0, errors.Join(limit.End(), use(1, "48M")))
+}
+
 func TestAFaultWithoutAnEffectIsAnError(t *testing.T) {
 	missing := Machine(3).Disk() + "/missing"
 	for _, fault := range []Fault{{Link: &Link{Loss: 1}}, {Disk: &Disk{Call: Sync, Hang: true}}, {Fill: &Fill{LeaveMiB: 1 << 20}},
-		{Damage: missing}, {Delete: missing}, {Crash: true}, {Pause: true}, {Clock: time.Hour}} {
+		{Damage: missing}, {Delete: missing}, {Crash: true}, {Pause: true}, {Clock: time.Hour}, {MemoryMiB: 64}} {
 		fault.Machine = 3
 		if err := Strike(fault); !errors.Is(err, ErrNoEffect) {
 			t.Errorf("%+v: %v", fault, err)

@@ -40,7 +40,16 @@ func Strike(fault Fault) error {
 }
 
 // Effect returns how many packets, calls, bytes, files or processes the fault has affected so far.
-func (i *Injection) Effect() (int64, error) { return i.ask(Inquiry{}) }
+func (i *Injection) Effect() (int64, error) {
+	reply, err := i.ask(Inquiry{})
+	return reply.Effect, err
+}
+
+// Kills returns how many processes the kernel has killed so far because of this memory limit.
+func (i *Injection) Kills() (int64, error) {
+	reply, err := i.ask(Inquiry{})
+	return reply.Kills, err
+}
 
 // End ends the fault, and returns ErrNoEffect if it has affected nothing.
 func (i *Injection) End() error {
@@ -49,19 +58,18 @@ func (i *Injection) End() error {
 	return err
 }
 
-func (i *Injection) ask(message any) (int64, error) {
+func (i *Injection) ask(message any) (reply Reply, err error) {
 	if err := json.NewEncoder(i.connection).Encode(message); err != nil {
-		return 0, err
+		return reply, err
 	}
-	var reply Reply
 	if err := i.replies.Decode(&reply); err != nil {
-		return 0, err
+		return reply, err
 	}
 	switch reply.Error {
 	case "":
-		return reply.Effect, nil
+		return reply, nil
 	case NoEffect:
-		return 0, ErrNoEffect
+		return reply, ErrNoEffect
 	}
-	return reply.Effect, errors.New(reply.Error)
+	return reply, errors.New(reply.Error)
 }

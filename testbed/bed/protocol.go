@@ -5,9 +5,9 @@ import "time"
 // A client sends one JSON object on each line, and receives one Reply for each of them. The first line
 // is a Fault, which lasts until an Inquiry ends it or the connection closes. For example:
 //
-//	{"machine": 2, "disk": {"call": "sync", "hang": true}}    {"effect": 0}
-//	{}                                                        {"effect": 3}
-//	{"end": true}                                             {"effect": 3}
+//	{"machine": 2, "disk": {"call": "sync", "hang": true}}    {"effect": 0, "kills": 0}
+//	{}                                                        {"effect": 3, "kills": 0}
+//	{"end": true}                                             {"effect": 3, "kills": 0}
 
 // Fault has exactly one of the fields after Machine.
 type Fault struct {
@@ -28,6 +28,10 @@ type Fault struct {
 	// Clock is added to the wall clock of the programs that start while the fault lasts. It needs
 	// libfaketime, and has no effect on programs in Go.
 	Clock time.Duration `json:"clock_ns,omitzero"`
+	// MemoryMiB is a limit that the programs share which start while the fault lasts. It uses the host's
+	// version of cgroups. The machine's Disk is in memory, so the files that the programs write there count
+	// toward the limit: keep large data in a directory of the host instead.
+	MemoryMiB int64 `json:"memory_mib,omitzero"`
 }
 
 // Link changes the packets between machines. Its effect is the number of delayed or dropped packets.
@@ -100,8 +104,10 @@ type Inquiry struct {
 // Reply is the response to every message.
 type Reply struct {
 	// Effect counts the packets, calls, bytes, files or processes that the fault has affected.
-	Effect int64  `json:"effect"`
-	Error  string `json:"error,omitzero"`
+	Effect int64 `json:"effect"`
+	// Kills counts the processes that the kernel has killed at a memory limit.
+	Kills int64  `json:"kills"`
+	Error string `json:"error,omitzero"`
 }
 
 // NoEffect is the Error of a fault that has ended without affecting anything.

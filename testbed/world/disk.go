@@ -43,7 +43,7 @@ func (m *machine) startDiskFault(disk bed.Disk) (active, error) {
 	}
 	fault := &diskFault{Disk: disk, path: path, thread: thread}
 	remove := m.diskFaults.add(fault)
-	return active{fault.effect.Load, func() error { remove(); return nil }}, nil
+	return active{effect: fault.effect.Load, end: func() error { remove(); return nil }}, nil
 }
 
 // serveCalls responds to the calls of a program until it has exited. The delays of concurrent calls overlap.

@@ -15,39 +15,50 @@ import (
 type active struct {
 	effect func() int64
 	end    func() error
+	// Only a memory limit has kills.
+	kills func() (int64, error)
+}
+
+func (a active) observe() (seen bed.Reply, err error) {
+	seen.Effect = a.effect()
+	if a.kills != nil {
+		seen.Kills, err = a.kills()
+	}
+	return seen, err
 }
 
 // over describes a fault that has no duration.
 func over(effect int) active {
-	return active{func() int64 { return int64(effect) }, func() error { return nil }}
+	return active{effect: func() int64 { return int64(effect) }, end: func() error { return nil }}
 }
 
 // serveFault keeps a fault active for as long as its connection is open.
 func (w *world) serveFault(connection *net.UnixConn) {
 	messages := json.NewDecoder(connection)
 	messages.DisallowUnknownFields()
-	reply := func(effect int64, err error) {
+	reply := func(seen bed.Reply, err error) {
+		seen.Error = describe(err)
 		// If the client has gone, the next read fails.
-		_ = json.NewEncoder(connection).Encode(bed.Reply{Effect: effect, Error: describe(err)})
+		_ = json.NewEncoder(connection).Encode(seen)
 	}
 	var fault bed.Fault
 	if err := messages.Decode(&fault); err != nil {
-		reply(0, err)
+		reply(bed.Reply{}, err)
 		return
 	}
 	started, err := w.start(fault)
 	if err != nil {
-		reply(0, err)
+		reply(bed.Reply{}, err)
 		return
 	}
 	for inquiry := (bed.Inquiry{}); err == nil && !inquiry.End; err = messages.Decode(&inquiry) {
-		reply(started.effect(), nil)
+		reply(started.observe())
 	}
-	effect := started.effect()
-	if err = errors.Join(err, started.end()); err == nil && effect == 0 {
+	seen, observeError := started.observe()
+	if err = errors.Join(err, observeError, started.end()); err == nil && seen.Effect == 0 {
 		err = bed.ErrNoEffect
 	}
-	reply(effect, err)
+	reply(seen, err)
 }
 
 func describe(err error) string {
@@ -79,6 +90,8 @@ func (w *world) start(fault bed.Fault) (active, error) {
 		return m.crash()
 	case fault.Pause:
 		return m.pause()
+	case fault.MemoryMiB != 0:
+		return m.limitMemory(w.name, fault.MemoryMiB)
 	case fault.Clock != 0:
 		return m.shiftClock(fault.Clock), nil
 	}

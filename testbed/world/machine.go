@@ -38,7 +38,7 @@ func (m *machine) pause() (active, error) {
 		_, err := m.signal(unix.SIGCONT, "RSD"+exited)
 		return err
 	}
-	return active{over(count).effect, resume}, err
+	return active{effect: over(count).effect, end: resume}, err
 }
 
 // signal sends a signal to the running programs, and waits until they are in one of these states.
@@ -88,5 +88,5 @@ func (m *machine) shiftClock(offset time.Duration) active {
 		return []string{"LD_PRELOAD=/usr/$LIB/faketime/libfaketimeMT.so.1", "DONT_FAKE_MONOTONIC=1",
 			fmt.Sprintf("FAKETIME=%+f", offset.Seconds())}, nil
 	})))
-	return active{shifted.Load, func() error { remove(); return nil }}
+	return active{effect: shifted.Load, end: func() error { remove(); return nil }}
 }

@@ -32,7 +32,7 @@ func (m *machine) fill(leaveMiB int64) (active, error) {
 		}
 		step := min(stepBytes, int64(volume.Bavail)*volume.Bsize-leaveMiB<<20)
 		if step <= 0 {
-			return active{func() int64 { return filled }, file.Close}, nil
+			return active{effect: func() int64 { return filled }, end: file.Close}, nil
 		}
 		if err := unix.Fallocate(int(file.Fd()), 0, filled, step); err == nil {
 			filled += step

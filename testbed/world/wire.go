@@ -71,7 +71,7 @@ func (w *wire) start(link bed.Link) (active, error) {
 		return active{}, err
 	}
 	remove := w.faults.add(fault)
-	return active{fault.effect.Load, func() error { remove(); return divert("delete", link, priority) }}, nil
+	return active{effect: fault.effect.Load, end: func() error { remove(); return divert("delete", link, priority) }}, nil
 }
 
 func (w *wire) carry() {

@@ -2,6 +2,9 @@
 package world
 
 import (
+	"cmp"
+	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"net"
@@ -16,7 +19,7 @@ import (
 	"raftkv/testbed/bed"
 )
 
-// isolatedVariable is set in the process that has namespaces of its own.
+// isolatedVariable has the unique name of the run, in the process that has namespaces of its own.
 const isolatedVariable = "TESTBED_ISOLATED"
 
 // Options are the options of `testbed run`.
@@ -28,6 +31,7 @@ type Options struct {
 
 type world struct {
 	Options
+	name     string
 	wire     *wire
 	machines map[bed.Machine]*machine
 }
@@ -48,10 +52,11 @@ func Run(options Options, command []string) error {
 	}
 	// Ctrl-C also reaches the command, which needs its machines until it has cleaned up.
 	signal.Notify(make(chan os.Signal, 1), os.Interrupt)
-	if os.Getenv(isolatedVariable) == "" {
+	name := os.Getenv(isolatedVariable)
+	if name == "" {
 		return isolate(program)
 	}
-	if err := errors.Join(os.Unsetenv(isolatedVariable), create(options, program)); err != nil {
+	if err := errors.Join(os.Unsetenv(isolatedVariable), create(options, name, program)); err != nil {
 		return err
 	}
 	return bed.Client.Do(attached(command...).Run)
@@ -62,7 +67,8 @@ func isolate(program string) error {
 	// The kernel sends Pdeathsig when the parent's thread ends.
 	runtime.LockOSThread()
 	again := attached(append([]string{"sh", "-c", `trap : INT; "$@"; exit`, "sh", program}, os.Args[1:]...)...)
-	again.Env = append(os.Environ(), isolatedVariable+"=1")
+	name := "testbed-" + rand.Text()
+	again.Env = append(os.Environ(), isolatedVariable+"="+name)
 	again.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags:   unix.CLONE_NEWNET | unix.CLONE_NEWPID,
 		Unshareflags: unix.CLONE_NEWNS,
@@ -71,7 +77,12 @@ func isolate(program string) error {
 	if err := again.Start(); err != nil {
 		return fmt.Errorf("cannot create namespaces; run this as root, and in a container use --privileged: %w", err)
 	}
-	return again.Wait()
+	// This process must outlive the others to remove their cgroups.
+	terminated, stop := signal.NotifyContext(context.Background(), unix.SIGTERM)
+	defer stop()
+	context.AfterFunc(terminated, func() { _ = again.Process.Kill() })
+	outcome := again.Wait()
+	return cmp.Or(removeCgroups(name), outcome)
 }
 
 func attached(command ...string) *exec.Cmd {
@@ -80,7 +91,7 @@ func attached(command ...string) *exec.Cmd {
 	return child
 }
 
-func create(options Options, program string) error {
+func create(options Options, name, program string) error {
 	// In /dev/shm, libfaketime names its files after process IDs, which repeat in every run.
 	for path, kind := range map[string]string{"/proc": "proc", "/run": "tmpfs", "/dev/shm": "tmpfs"} {
 		if err := unix.Mount(kind, path, kind, 0, ""); err != nil {
@@ -94,7 +105,7 @@ func create(options Options, program string) error {
 	if err != nil {
 		return err
 	}
-	w := &world{options, wire, map[bed.Machine]*machine{bed.Client: {Machine: bed.Client}}}
+	w := &world{options, name, wire, map[bed.Machine]*machine{bed.Client: {Machine: bed.Client}}}
 	for number := bed.Machine(1); int(number) <= options.Machines; number++ {
 		w.machines[number] = &machine{Machine: number}
 	}
