@@ -89,7 +89,7 @@ lint: toolchain ## Check formatting, lints, rustdoc, dependencies, scripts and w
 	npm --prefix raftkv/tests/page run check --silent
 	cargo fmt --all --check
 	shellcheck .ci/run scripts/{chart,check-packages,compare-with-memory-limit,demo-tour,fuzz,image,licenses,optimize,package,setup} \
-		scripts/{test,test-conformance,test-robustness} raftkv/tests/faults/power_loss/init
+		scripts/{test,test-conformance,test-judge,test-robustness} raftkv/tests/faults/power_loss/init
 	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache --config 'src = []' scripts/check-api scripts/manual docs/examples raftkv/tests/deployment/containers raftkv/tests/ecosystem
 	$(TOOLS)/python-lints/bin/mypy --strict --scripts-are-modules --cache-dir /dev/null scripts/check-api scripts/manual docs/examples
 	$(TOOLS)/actionlint/bin/actionlint .github/workflows/*.yml
@@ -170,9 +170,10 @@ test-long: build $(if $(IS_X86_64),boot-demo) ## Run the tests that take minutes
 	$(RELEASE_TESTS) --ignored --nocapture a_hundred_thousand_times
 
 MINUTES ?= 10
-test-robustness: build ## Check the guarantees under faults for MINUTES minutes (needs Go and root)
-	@scripts/setup go network
+test-robustness: build ## Torture the product for MINUTES minutes, and run etcd's judge (needs Go and root)
+	@scripts/setup etcd released
 	scripts/test-robustness "$(CARGO_TARGET_DIR)/release" -seconds $$((60 * $(MINUTES))) -leases 100000
+	scripts/test-judge "$(CARGO_TARGET_DIR)/release" -seconds $$((30 * $(MINUTES)))
 
 test-power-loss: build-dev ## Cut a node's power in QEMU and check its acknowledged writes (needs Debian)
 	@scripts/setup guest

@@ -42,20 +42,21 @@ func (c *Cluster) Init(size int) error {
 	for machine := bed.Machine(1); int(machine) <= size; machine++ {
 		c.Nodes = append(c.Nodes, c.NewNode(fmt.Sprintf("n%d", machine), machine))
 	}
-	return c.Install(c.Dir, "init")
+	_, err := c.Install(c.Dir, "init")
+	return err
 }
 
 // Install runs `raftkv init` or `raftkv restore` in dir, and moves the nodes' directories to their machines.
-func (c *Cluster) Install(dir string, arguments ...string) error {
-	if err := c.create(dir, arguments...); err != nil {
-		return err
+func (c *Cluster) Install(dir string, arguments ...string) (messages string, err error) {
+	if messages, err = c.create(dir, arguments...); err != nil {
+		return "", err
 	}
 	for _, node := range c.Nodes {
 		if output, err := exec.Command("mv", "-T", filepath.Join(dir, node.Name()), node.Dir).CombinedOutput(); err != nil {
-			return fmt.Errorf("%w: %s", err, output)
+			return "", fmt.Errorf("%w: %s", err, output)
 		}
 	}
-	return nil
+	return messages, nil
 }
 
 // InitEtcd describes a cluster of etcd with plain HTTP on the machines from 1 to size. Launch starts a member.

@@ -59,13 +59,14 @@ type Node struct {
 
 // Status is a part of a node's status page.
 type Status struct {
-	ID int
+	Node, Term int
 	// Leader is 0 if the node knows no leader.
-	Leader      int
-	UnderRepair bool `json:"under_repair"`
-	Revision    int64
-	Standing    string
-	Format      int
+	Leader              int
+	UnderRepair         bool `json:"under_repair"`
+	Revision, Compacted int64
+	Standing            string
+	Voters              []int
+	VotersOutgoing      []int `json:"voters_outgoing"`
 }
 
 // Start creates a cluster on loopback and waits for its leader. The settings are lines for the section [node].
@@ -85,7 +86,7 @@ func Start(t testing.TB, size int, settings ...string) *Cluster {
 			}
 		}
 	})
-	if err := cluster.create(cluster.Dir, "init"); err != nil {
+	if _, err := cluster.create(cluster.Dir, "init"); err != nil {
 		t.Fatal(err)
 	}
 	for _, node := range cluster.Nodes {
@@ -116,16 +117,17 @@ func (c *Cluster) newNode(dir string) *Node {
 		Log: filepath.Join(c.Dir, filepath.Base(dir)+".log")}
 }
 
-// create runs `raftkv init` or `raftkv restore` for the nodes.
-func (c *Cluster) create(dir string, arguments ...string) error {
+// create runs `raftkv init` or `raftkv restore` for the nodes, and returns its messages.
+func (c *Cluster) create(dir string, arguments ...string) (string, error) {
 	arguments = append(arguments, "--dir", dir)
 	for _, node := range c.Nodes {
 		arguments = append(arguments, "--node", node.Name()+"="+node.Address())
 	}
-	if output, err := exec.Command(c.Program, arguments...).CombinedOutput(); err != nil {
-		return fmt.Errorf("raftkv %s: %w\n%s", arguments[0], err, output)
+	output, err := exec.Command(c.Program, arguments...).CombinedOutput()
+	if err != nil {
+		return "", fmt.Errorf("raftkv %s: %w\n%s", arguments[0], err, output)
 	}
-	return nil
+	return string(output), nil
 }
 
 // WaitLeader waits until all running nodes follow one of them, and returns its index.

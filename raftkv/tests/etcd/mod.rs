@@ -4,4 +4,3 @@ mod api;
 mod comparison;
 mod kubernetes;
 mod migration;
-mod robustness;

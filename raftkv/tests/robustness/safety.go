@@ -24,19 +24,23 @@ type model struct {
 	written map[string]int64
 }
 
-// check returns the violations in a history that began with an empty store.
-func check(h *history) error {
+func newModel(h *history) (*model, error) {
 	m := &model{history: h, versions: map[string][]pair{}, written: map[string]int64{}}
-	if err := m.replay(); err != nil {
-		return err
+	for _, p := range h.initial {
+		m.versions[p.key] = []pair{p}
 	}
+	return m, m.replay()
+}
+
+// check returns the first violations in the history.
+func (m *model) check() error {
 	var violations []error
-	for _, o := range h.operations {
+	for _, o := range m.operations {
 		if problem := m.checkOperation(o); problem != "" {
 			violations = append(violations, fmt.Errorf("%s: %+v", problem, o))
 		}
 	}
-	for _, w := range h.watches {
+	for _, w := range m.watches {
 		violations = append(violations, m.checkWatch(w))
 	}
 	violations = append(violations, m.checkCauses(), m.checkRealTime())
@@ -102,6 +106,9 @@ func (m *model) checkOperation(o operation) (problem string) {
 	if applied != 0 && o.kind == swap && m.get(o.key, applied-1).mod != o.expected {
 		return "a transaction wrote although its comparison did not hold"
 	}
+	if applied != 0 && o.rejected {
+		return "a rejected write was applied"
+	}
 	if o.failed {
 		return ""
 	}
@@ -126,6 +133,10 @@ func (m *model) checkOperation(o operation) (problem string) {
 		all := m.list(o.key, o.end, cmp.Or(o.at, o.revision))
 		if o.count != int64(len(all)) || !slices.Equal(o.pairs, all[:min(o.count, o.limit)]) {
 			return "a list does not match the state"
+		}
+	case o.kind == get:
+		if o.pairs[0] != current {
+			return "a get does not match the state"
 		}
 	case o.kind == revoke:
 		if current.lease == o.lease {
@@ -196,6 +207,9 @@ func (m *model) checkRealTime() error {
 			sees--
 		}
 		before := sort.Search(len(seen), func(index int) bool { return !seen[index].at.Before(o.called) })
+		if o.kind == get && before > 0 && m.get(o.key, seen[before-1].revision) == o.pairs[0] {
+			continue
+		}
 		if before > 0 && seen[before-1].revision > sees {
 			return fmt.Errorf("not linearizable: revision %d was known before the call of %+v", seen[before-1].revision, o)
 		}

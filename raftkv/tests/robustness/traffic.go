@@ -5,7 +5,6 @@ import (
 	cryptorand "crypto/rand"
 	"fmt"
 	"math/rand/v2"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -31,58 +30,61 @@ const (
 // traffic sends requests like those of Kubernetes, and records them.
 type traffic struct {
 	*history
-	values  atomic.Int64
-	stop    context.CancelFunc
-	running sync.WaitGroup
+	*tasks
+	// The traffic does not compact while this is set.
+	isHistoryNeeded atomic.Bool
+	blobs           int
 	// For each watched prefix of each client, the newest revision in a response.
 	reached []*atomic.Int64
 	// The number of watch responses that have arrived in fragments.
-	fragmented atomic.Int64
+	fragmented    atomic.Int64
+	notifications atomic.Int64
 }
 
 // repeat calls step until the context is canceled, with a pause before each call.
-func (t *traffic) repeat(ctx context.Context, pause time.Duration, step func(context.Context)) {
-	t.running.Go(func() {
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-time.After(rand.N(2 * pause)):
-				request, cancel := context.WithTimeout(ctx, requestTimeout)
-				step(request)
-				cancel()
-			}
-		}
-	})
-}
 
 // startTraffic uses one client for all members, and one for each single member.
-func startTraffic(c *cluster, h *history) *traffic {
-	ctx, stop := context.WithCancel(context.Background())
-	t := &traffic{history: h, stop: stop}
-	c.t.Cleanup(t.finish)
-	all := c.client(c.Nodes...)
+func startTraffic(c *cluster, h *history, compacts bool) *traffic {
+	t := &traffic{history: h, tasks: newTasks(c.t)}
+	all := c.etcd(t.ctx, c.user("app"))
 	clients := []*clientv3.Client{all}
-	for _, n := range c.Nodes {
-		clients = append(clients, c.client(n))
+	for _, m := range c.members {
+		clients = append(clients, c.etcd(t.ctx, c.user("app").at(m)))
 	}
 	for _, client := range clients {
 		for range 2 {
-			t.repeat(ctx, 40*time.Millisecond, t.updater(client))
+			t.repeat(time.Duration(len(clients))*15*time.Millisecond, t.updater(client))
 		}
-		t.repeat(ctx, 300*time.Millisecond, func(ctx context.Context) { t.listInPages(ctx, client) })
-		t.repeat(ctx, time.Second, func(ctx context.Context) { t.useLease(ctx, client) })
-		t.repeat(ctx, time.Second, func(ctx context.Context) { t.useLock(ctx, client) })
-		t.repeat(ctx, 200*time.Millisecond, func(ctx context.Context) { _ = client.RequestProgress(ctx) })
+		t.repeat(300*time.Millisecond, func(ctx context.Context) { t.listInPages(ctx, client) })
+		t.repeat(time.Second, func(ctx context.Context) { t.useLease(ctx, client) })
+		t.repeat(time.Second, func(ctx context.Context) { t.useLock(ctx, client) })
+		t.repeat(200*time.Millisecond, func(ctx context.Context) { _ = client.RequestProgress(ctx) })
 		for _, prefix := range []string{objectPrefix, leasedPrefix, blobPrefix, dataPrefix} {
 			reached := new(atomic.Int64)
 			t.reached = append(t.reached, reached)
-			t.running.Go(func() { t.follow(ctx, client, prefix, reached) })
+			t.running.Go(func() { t.follow(t.ctx, client, prefix, reached) })
 		}
 	}
-	t.repeat(ctx, 100*time.Millisecond, func(ctx context.Context) { t.writeBlob(ctx, all) })
-	t.repeat(ctx, 2*time.Second, func(ctx context.Context) { t.compact(ctx, all) })
+	t.repeat(300*time.Millisecond, func(ctx context.Context) { t.writeBlob(ctx, all) })
+	if compacts {
+		admin := c.etcd(t.ctx, c.user("admin"))
+		t.repeat(2*time.Second, func(ctx context.Context) { t.compact(ctx, admin) })
+	}
 	return t
+}
+
+// coverage fails while the traffic has left out a kind of operation, whose check would then prove nothing.
+func (t *traffic) coverage() error {
+	served := map[kind]int{}
+	t.update(func() {
+		for _, o := range t.operations {
+			if !o.failed {
+				served[o.kind]++
+			}
+		}
+	})
+	return unless(len(served) == int(lock)+1 && t.fragmented.Load() > 0 && t.notifications.Load() > 0,
+		"it has the operations %v, %d fragmented responses and %d notifications", served, t.fragmented.Load(), t.notifications.Load())
 }
 
 // awaitWatches fails if a watch has stalled. The checker only sees what a watch has delivered.
@@ -93,25 +95,15 @@ func (t *traffic) awaitWatches(c *cluster) {
 	}
 }
 
-func (t *traffic) finish() {
-	t.stop()
-	t.running.Wait()
-}
-
 // record times a request, which fills in its response.
-func (t *traffic) record(o operation, request func(*operation) error) operation {
-	o.called = time.Now()
-	o.failure = request(&o)
-	o.failed, o.returned = o.failure != nil, time.Now()
-	t.update(func() { t.operations = append(t.operations, o) })
-	return o
-}
 
-// value returns a unique value that does not compress.
-func (t *traffic) value(size int) []byte {
+var values atomic.Int64
+
+// newValue returns a unique value that does not compress.
+func newValue(size int) []byte {
 	value := make([]byte, size)
 	cryptorand.Read(value)
-	copy(value, fmt.Sprintf("%024d", t.values.Add(1)))
+	copy(value, fmt.Sprintf("%0*d", uniqueBytes, values.Add(1)))
 	return value
 }
 
@@ -119,7 +111,7 @@ func (t *traffic) updater(client *clientv3.Client) func(context.Context) {
 	known := map[string]int64{}
 	key := objectPrefix + "0"
 	return func(ctx context.Context) {
-		value := t.value(2000)
+		value := newValue(2000)
 		change := clientv3.OpPut(key, string(value))
 		if known[key] != 0 && rand.N(8) == 0 {
 			value, change = nil, clientv3.OpDelete(key)
@@ -134,7 +126,7 @@ func (t *traffic) updater(client *clientv3.Client) func(context.Context) {
 			return err
 		})
 		// Like Kubernetes, it retries a conflict with the revision that it has read.
-		if !done.succeeded {
+		if !done.succeeded && !done.failed {
 			known[key] = append(done.pairs, pair{})[0].mod
 			return
 		}
@@ -143,16 +135,21 @@ func (t *traffic) updater(client *clientv3.Client) func(context.Context) {
 	}
 }
 
+func (t *traffic) list(ctx context.Context, client *clientv3.Client, page operation) operation {
+	page.kind = list
+	return t.record(page, func(o *operation) error {
+		response, err := client.Get(ctx, o.key, clientv3.WithRange(o.end), clientv3.WithLimit(o.limit), clientv3.WithRev(o.at))
+		if err == nil {
+			o.revision, o.count, o.pairs = response.Header.Revision, response.Count, pairsOf(response.Kvs)
+		}
+		return err
+	})
+}
+
 func (t *traffic) listInPages(ctx context.Context, client *clientv3.Client) {
-	page := operation{kind: list, key: objectPrefix, end: clientv3.GetPrefixRangeEnd(objectPrefix), limit: 10}
+	page := operation{key: objectPrefix, end: clientv3.GetPrefixRangeEnd(objectPrefix), limit: 10}
 	for {
-		done := t.record(page, func(o *operation) error {
-			response, err := client.Get(ctx, o.key, clientv3.WithRange(o.end), clientv3.WithLimit(o.limit), clientv3.WithRev(o.at))
-			if err == nil {
-				o.revision, o.count, o.pairs = response.Header.Revision, response.Count, pairsOf(response.Kvs)
-			}
-			return err
-		})
+		done := t.list(ctx, client, page)
 		if done.failed || done.count <= done.limit {
 			return
 		}
@@ -163,20 +160,24 @@ func (t *traffic) listInPages(ctx context.Context, client *clientv3.Client) {
 	}
 }
 
-func (t *traffic) put(ctx context.Context, client *clientv3.Client, key string, size int, lease clientv3.LeaseID) {
-	value := t.value(size)
-	t.record(operation{kind: put, key: key, value: short(value), lease: int64(lease)}, func(o *operation) error {
+func (t *traffic) put(ctx context.Context, client *clientv3.Client, key string, size int, lease clientv3.LeaseID) error {
+	value := newValue(size)
+	return t.record(operation{kind: put, key: key, value: short(value), lease: int64(lease)}, func(o *operation) error {
 		response, err := client.Put(ctx, key, string(value), clientv3.WithLease(lease))
 		if err == nil {
 			o.revision = response.Header.Revision
 		}
 		return err
-	})
+	}).failure
 }
 
 func (t *traffic) writeBlob(ctx context.Context, client *clientv3.Client) {
-	t.put(ctx, client, fmt.Sprint(blobPrefix, rand.N(40)), 100_000, clientv3.NoLease)
-	if rand.N(40) == 0 {
+	const size = 100_000
+	if t.put(ctx, client, fmt.Sprint(blobPrefix, t.blobs), size, clientv3.NoLease) == nil {
+		t.blobs++
+	}
+	if t.blobs*size > fragmentBytes {
+		t.blobs = 0
 		// The watches show whether the delete was applied.
 		_, _ = client.Delete(ctx, blobPrefix, clientv3.WithPrefix())
 	}
@@ -227,8 +228,7 @@ func (t *traffic) useLock(ctx context.Context, client *clientv3.Client) {
 
 // compact keeps everything that is not recorded yet, so the history has no gap.
 func (t *traffic) compact(ctx context.Context, client *clientv3.Client) {
-	if revision := t.last() - keptRevisions; revision > t.first {
-		t.update(func() { t.compacted = revision })
+	if revision := t.last() - keptRevisions; revision > t.first && !t.isHistoryNeeded.Load() {
 		// If this compaction fails, the next compaction makes up for it.
 		_, _ = client.Compact(ctx, revision)
 	}
@@ -245,6 +245,9 @@ func (t *traffic) follow(ctx context.Context, client *clientv3.Client, prefix st
 			if received.Err() == nil {
 				w.responses = append(w.responses, response{eventsOf(received.Events), received.Header.Revision, time.Now()})
 				reached.Store(received.Header.Revision)
+				if received.IsProgressNotify() {
+					t.notifications.Add(1)
+				}
 				if wasFragmented(received.Events) {
 					t.fragmented.Add(1)
 				}
@@ -264,23 +267,3 @@ func wasFragmented(events []*clientv3.Event) bool {
 }
 
 // startHistory records the changes of all keys with one watch, which must never end.
-func startHistory(c *cluster) *history {
-	client := c.client(c.Nodes...)
-	now, err := client.Get(c.t.Context(), "none")
-	c.check(err)
-	h := &history{first: now.Header.Revision + 1}
-	responses := client.Watch(c.t.Context(), "", clientv3.WithPrefix(), clientv3.WithRev(h.first))
-	go func() {
-		for received := range responses {
-			h.update(func() {
-				for _, e := range eventsOf(received.Events) {
-					for h.first+int64(len(h.revisions)) <= e.mod {
-						h.revisions = append(h.revisions, nil)
-					}
-					h.revisions[e.mod-h.first] = append(h.revisions[e.mod-h.first], e)
-				}
-			})
-		}
-	}()
-	return h
-}

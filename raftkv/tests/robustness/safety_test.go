@@ -32,6 +32,14 @@ func correctHistory() *history {
 	return h
 }
 
+func check(h *history) error {
+	m, err := newModel(h)
+	if err != nil {
+		return err
+	}
+	return m.check()
+}
+
 func TestTheCheckerFindsFalsifiedHistories(t *testing.T) {
 	if err := check(correctHistory()); err != nil {
 		t.Fatal(err)
@@ -51,6 +59,11 @@ func TestTheCheckerFindsFalsifiedHistories(t *testing.T) {
 		{"stale read", "not linearizable", func(h *history) {
 			h.operations[3].revision, h.operations[3].pairs = 2, []pair{h.revisions[0][0].pair}
 		}},
+		{"stale get", "not linearizable", func(h *history) {
+			h.operations[3].kind, h.operations[3].revision, h.operations[3].pairs = get, 2, []pair{h.revisions[0][0].pair}
+		}},
+		{"wrong get", "a get", func(h *history) { h.operations[3].kind, h.operations[3].pairs[0].value = get, "other" }},
+		{"false rejection", "rejected write", func(h *history) { h.operations[1].rejected = true }},
 		{"two holders", "out of turn", func(h *history) { h.operations[5].value = "/l/2" }},
 		{"key without its lease", "outlived", func(h *history) {
 			h.operations[5] = operation{kind: revoke, key: "/l/1", lease: 1, revision: 6}

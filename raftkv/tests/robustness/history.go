@@ -1,6 +1,8 @@
 package robustness
 
 import (
+	"fmt"
+	"hash/crc32"
 	"sync"
 	"time"
 
@@ -8,7 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// pair is a key-value pair. Only the unique prefix of the value is kept.
+// pair is a key-value pair. Only the unique prefix and a checksum of the value are kept.
 type pair struct {
 	key, value                  string
 	create, mod, version, lease int64
@@ -29,6 +31,8 @@ const (
 	put
 	// A linearizable range from `key` to `end`, at the revision `at` unless that is 0.
 	list
+	// A get whose response names only the revision of the key.
+	get
 	// The revocation of `lease`.
 	revoke
 	// The acquisition of the lock `key`, whose holder has the key `value`.
@@ -42,8 +46,10 @@ type operation struct {
 	expected, at, limit, lease int64
 	called, returned           time.Time
 	// The request has failed. If it is a write, it may take effect at any later time.
-	failed    bool
-	failure   error
+	failed  bool
+	failure error
+	// The failure says that the write was certainly not applied.
+	rejected  bool
 	revision  int64
 	succeeded bool
 	pairs     []pair
@@ -69,10 +75,12 @@ type history struct {
 	mutex      sync.Mutex
 	operations []operation
 	watches    []*watch
+	// The keys that existed before revision `first`.
+	initial []pair
 	// The changes of all keys, by revision. Index 0 has the changes of revision `first`.
 	revisions [][]event
 	first     int64
-	// The highest revision that a client has tried to compact.
+	// The highest revision that has been compacted.
 	compacted int64
 }
 
@@ -88,7 +96,23 @@ func (h *history) last() (revision int64) {
 	return revision
 }
 
-func short(value []byte) string { return string(value[:min(len(value), 24)]) }
+func (h *history) record(o operation, request func(*operation) error) operation {
+	o.called = time.Now()
+	o.failure = request(&o)
+	o.failed, o.returned = o.failure != nil, time.Now()
+	h.update(func() { h.operations = append(h.operations, o) })
+	return o
+}
+
+// uniqueBytes is the length of the number with which each value begins.
+const uniqueBytes = 24
+
+func short(value []byte) string {
+	if len(value) <= uniqueBytes {
+		return string(value)
+	}
+	return fmt.Sprintf("%s#%08x", value[:uniqueBytes], crc32.ChecksumIEEE(value))
+}
 
 func pairOf(kv *mvccpb.KeyValue) pair {
 	if kv == nil {

@@ -1,0 +1,79 @@
+package robustness
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"sync/atomic"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+const (
+	probePrefix   = dataPrefix + "probes/"
+	probeInterval = time.Second
+	checkInterval = 250 * time.Millisecond
+)
+
+// startProbes starts the well-behaved clients. Each of them writes and reads through one API.
+func (r *run) startProbes() {
+	t := r.traffic
+	for _, m := range r.members {
+		client := r.etcd(t.ctx, r.user("probe").at(m))
+		r.probe("etcd", m, func(ctx context.Context, key string) error {
+			if err := t.put(ctx, client, key, 100, clientv3.NoLease); err != nil {
+				return err
+			}
+			cold := fmt.Sprint(coldPrefix, rand.N(coldKeys))
+			return t.list(ctx, client, operation{key: cold, end: cold + "\x00", limit: 1}).failure
+		})
+		web := r.web(r.user("probe").at(m))
+		r.probe("HTTP", m, func(ctx context.Context, key string) error { return t.useHTTP(ctx, web, key) })
+	}
+	native := r.user("probe")
+	r.probe("native", nil, func(ctx context.Context, key string) error { return t.useCLI(ctx, native, key) })
+	uploader := r.etcd(t.ctx, r.user("uploader"))
+	r.probe("uploading", nil, func(ctx context.Context, key string) error {
+		return t.put(ctx, uploader, key, 100_000, clientv3.NoLease)
+	})
+}
+
+// probe checks that a client of one member, or of all members if that is nil, is served in time.
+func (r *run) probe(api string, m *member, attempt func(ctx context.Context, key string) error) {
+	name := fmt.Sprintf("the %s client", api)
+	key := probePrefix + api
+	observers := r.members
+	if m != nil {
+		name += fmt.Sprint(" of ", m)
+		key += fmt.Sprint(m.machine)
+		observers = []*member{m}
+	}
+	var wasServed atomic.Bool
+	var failure atomic.Value
+	failure.Store("no response")
+	r.traffic.overlap(probeInterval, func(ctx context.Context) {
+		if err := attempt(ctx, key); err != nil {
+			failure.Store(err.Error())
+		} else {
+			failure.Store("no response")
+			wasServed.Store(true)
+		}
+	})
+	seen := streaks{}
+	r.traffic.repeat(checkInterval, func(context.Context) {
+		waits := !wasServed.Swap(false)
+		// The history of compact_age_min can exceed the quota of a plan with early compaction.
+		isExcused := r.mayStall.Load() || m != nil && m.isSick.Load() || r.plan.earlyCompaction && r.verdicts.isFull()
+		if seen.observe("unserved", waits && !isExcused) > r.limits.served {
+			broken := majorityStalls
+			if m != nil && m.isSuspect.Load() {
+				broken = clientStranded
+			}
+			r.violate(broken, "%s has not been served for %v: %.300s", name, r.limits.served, failure.Load())
+		}
+		if seen.observe("deceived", waits && r.verdicts.areOK(observers, time.Time{}) == nil) > r.limits.served {
+			r.violate(falseOK, "the verdict is ok, but %s has not been served for %v: %.300s", name, r.limits.served, failure.Load())
+		}
+	})
+}
