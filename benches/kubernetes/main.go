@@ -44,6 +44,8 @@ type result struct {
 	// The 99th percentile of the operations' latency. On a fixed schedule, the latency counts from
 	// the time at which an operation was due.
 	P99Ms float64 `json:"p99_ms"`
+	// The phase latency reports these instead of P99Ms.
+	Percentiles []percentile `json:"percentiles,omitzero"`
 }
 
 // A load holds the clients and the settings that all phases share.
@@ -82,7 +84,7 @@ func run() error {
 	phases := map[string]func(context.Context) (result, error){
 		"create": l.create, "update": l.update, "paced": l.updateOnSchedule, "get": l.get, "list": l.list,
 		"leases": l.renewLeases, "mix": l.mix, "fan-out": l.fanOut,
-		"keep-alive": l.keepAlive, "mutex": l.mutex, "queue": l.queue,
+		"keep-alive": l.keepAlive, "mutex": l.mutex, "queue": l.queue, "latency": l.latency,
 	}
 	names := strings.Join(slices.Sorted(maps.Keys(phases)), ", ")
 	if *endpoints == "" || (flag.NArg() == 0) == (*role == "") || *objects < 1 || *leases < 1 || l.nodes < 1 {

@@ -29,6 +29,21 @@ fn without_raftkv_it_says_how_to_build_it() {
 }
 
 #[test]
+fn conditions_that_cannot_take_effect_are_refused() {
+    for (arguments, advice) in [
+        ("--rtt 30ms", "scripts/setup testbed"),
+        ("--scenarios distance", "scripts/setup testbed"),
+        ("--loss 1% --etcd-endpoints all", "cannot be used with"),
+        ("--sync-delay 3ms --scenarios soak", "without --sync-delay"),
+        ("--raftkv-memory-mib 256 --only etcd", "does not limit etcd"),
+        ("--rtt 30ms --json /dev/shm/results.json", "choose another directory"),
+    ] {
+        let output = compare().args(arguments.split(' ')).env("XDG_CACHE_HOME", "/nonexistent").output().unwrap();
+        assert!(!output.status.success() && stderr(&output).contains(advice), "{arguments}: {output:?}");
+    }
+}
+
+#[test]
 fn a_supervised_program_runs_under_its_parent_only() {
     let own_id = std::process::id().to_string();
     let output = compare().args(["--supervised", &own_id, "/bin/echo", "alive"]).output().unwrap();
@@ -95,7 +110,7 @@ fn a_short_run_of_etcd_gives_a_table_and_leaves_nothing_behind() {
 }
 
 #[test]
-#[ignore = "needs etcd, go: make test-all"]
+#[ignore = "needs testbed, etcd: make test-all"]
 fn both_stores_serve_the_go_client_and_a_distant_client() {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("kubernetes");
     let run = |program: &str, arguments: &[&str]| {
@@ -116,7 +131,7 @@ fn both_stores_serve_the_go_client_and_a_distant_client() {
             "1",
             "--scenarios-only",
             "--scenarios",
-            "kubernetes-updates,fan-out,keep-alive,mutex,queue,distance,neighbours",
+            "kubernetes-updates,fan-out,keep-alive,mutex,queue,distance,latency,neighbours",
         ])
         .args(["--neighbours", "logins"])
         .args(["--kubernetes-seconds", "2", "--seconds", "1", "--queue-seconds", "1", "--dir"])
@@ -135,9 +150,57 @@ fn both_stores_serve_the_go_client_and_a_distant_client() {
         "| handovers of a mutex/s |",
         "| rounds of a queue/s |",
         "| one put from the CLI",
+        "| p50 of gets at the leader, ms |",
+        "| p50 of lock handovers at a follower, ms |",
         "| logins | etcd with TLS |",
         "| logins | raftkv |",
     ] {
         assert!(table.contains(row), "no {row} in\n{table}");
     }
+}
+
+/// Returns a command that measures the puts of one client for a short time.
+fn short_run(options: &str) -> Command {
+    build_beside(env!("CARGO_BIN_EXE_compare"), "raftkv").unwrap();
+    let mut command = compare();
+    command.args("--rounds 1 --seconds 2 --warmup 0 --keys 100 --clients 1 --operations put".split(' '));
+    command.args(options.split(' '));
+    command
+}
+
+#[test]
+#[ignore = "needs testbed, etcd: make test-all"]
+fn both_stores_wait_for_emulated_links_and_disks() {
+    let json = tempfile::NamedTempFile::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let output =
+        short_run("--rtt 40ms --sync-delay 10ms --bandwidth 100Mbit --json").arg(json.path()).output().unwrap();
+    assert!(output.status.success(), "{}", stderr(&output));
+    let table = String::from_utf8(output.stdout).unwrap();
+    assert!(table.contains("Emulated: round trip 40 ms, sync delay 10 ms, 100 Mbit/s per node."), "{table}");
+    assert!(table.contains("| put beside the leader |") && table.contains("| put beside a follower |"), "{table}");
+    assert_eq!(table.matches("(redirected)").count(), 1, "{table}");
+    let results: serde_json::Value = serde_json::from_reader(json).unwrap();
+    assert_eq!(results["settings"]["conditions"]["rtt_us"], 40_000);
+    let cells = results["cells"].as_array().unwrap();
+    assert_eq!(cells.len(), 4);
+    for cell in cells {
+        // The way to the leader costs a round trip, whether the follower forwards or redirects a put.
+        let round_trips = if cell["beside"] == "follower" { 2 } else { 1 };
+        assert!(cell["p50_us"].as_u64().unwrap() >= round_trips * 40_000 + 10_000, "{cell}");
+    }
+}
+
+#[test]
+#[ignore = "needs testbed: make test-all"]
+fn a_condition_without_an_effect_fails_the_run() {
+    let output = short_run("--only raftkv --rtt 20ms --sync-delay 1ms --loss 0.000000000001%").output().unwrap();
+    assert!(!output.status.success() && output.stdout.is_empty(), "{output:?}");
+    assert!(stderr(&output).contains("--loss had no effect"), "{}", stderr(&output));
+}
+
+#[test]
+#[ignore = "needs testbed: make test-all"]
+fn a_node_that_exceeds_its_memory_limit_fails_the_run() {
+    let output = short_run("--only raftkv --raftkv-memory-mib 1").output().unwrap();
+    assert!(!output.status.success() && stderr(&output).contains("the kernel killed"), "{output:?}");
 }

@@ -1,11 +1,13 @@
 //! The command line.
 
+use crate::conditions::{Conditions, SLOWING};
 use crate::neighbours::Neighbour;
 use crate::results::Store;
 use crate::scenarios::Scenario;
 use crate::target::Endpoints;
+use crate::testbed;
 use crate::workload::Operation;
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use std::path::PathBuf;
 
@@ -91,11 +93,11 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["memory", "only"])]
     pub(crate) svg: Option<PathBuf>,
     /// Which members etcd's clients connect to
-    #[arg(long, default_value = "leader")]
+    #[arg(long, default_value = "leader", conflicts_with_all = SLOWING)]
     pub(crate) etcd_endpoints: Endpoints,
     /// Which nodes raftkv's clients read from; writes always go to the leader, which a client finds
     /// by itself
-    #[arg(long, default_value = "leader")]
+    #[arg(long, default_value = "leader", conflicts_with_all = SLOWING)]
     pub(crate) raftkv_endpoints: Endpoints,
     /// Path of the etcd binary [default: etcd on PATH]
     #[arg(long, env = "ETCD", value_name = "FILE")]
@@ -110,6 +112,8 @@ pub(crate) struct Arguments {
     /// Also write the raw results of every round to this JSON file
     #[arg(long, value_name = "FILE")]
     pub(crate) json: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) conditions: Conditions,
 }
 
 /// The store that `--only` selects.
@@ -122,6 +126,32 @@ pub(crate) enum Only {
 }
 
 impl Arguments {
+    /// Refuses the combinations in which an option could not take effect.
+    pub(crate) fn check(&self) -> anyhow::Result<()> {
+        ensure!(
+            self.conditions.raftkv_memory_mib.is_none() || self.only != Some(Only::Etcd),
+            "--raftkv-memory-mib does not limit etcd; omit it or --only etcd"
+        );
+        let measures_disk = self.scenarios.iter().any(|it| matches!(it, Scenario::Large | Scenario::Soak));
+        ensure!(
+            self.conditions.sync_delay_us.is_none() || !measures_disk,
+            "the scenarios large and soak compare raftkv with the real disk; run them without --sync-delay"
+        );
+        if self.needs_testbed() {
+            self.json.iter().chain(&self.svg).try_for_each(|file| testbed::check_output(file))?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn needs_testbed(&self) -> bool {
+        self.conditions.need_machines() || self.scenarios.contains(&Scenario::Distance)
+    }
+
+    /// In memory, a sync takes only the emulated time. However, files there count toward a memory limit.
+    pub(crate) fn keeps_data_in_memory(&self) -> bool {
+        self.conditions.sync_delay_us.is_some() && self.conditions.raftkv_memory_mib.is_none() && self.dir.is_none()
+    }
+
     /// Returns the stores of one round, in the order in which they run.
     pub(crate) fn stores(&self) -> Vec<Store> {
         let mut stores = Vec::new();
@@ -161,6 +191,9 @@ impl Arguments {
 
     /// Returns the directory in which the temporary directory is created.
     pub(crate) fn data_parent(&self) -> anyhow::Result<PathBuf> {
+        if self.keeps_data_in_memory() {
+            return Ok(testbed::MEMORY.into());
+        }
         if let Some(folder) = &self.dir {
             return Ok(folder.clone());
         }

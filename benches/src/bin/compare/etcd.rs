@@ -1,4 +1,4 @@
-//! A three-member etcd cluster on loopback.
+//! A three-member etcd cluster.
 //!
 //! All settings that affect durability and speed are etcd's defaults: fsync on, snapshots every
 //! `--snapshot-count` entries, heartbeat 100 ms, election timeout 1 s. Only the backend quota is
@@ -7,28 +7,24 @@
 mod connection;
 mod tls;
 
-use crate::scenarios::Members;
+use crate::members::Members;
+use crate::site::Site;
 use crate::supervised::{Supervised, stop_all};
-use crate::target::{Cluster, Endpoints};
-use anyhow::{Context, bail};
+use crate::target::Cluster;
+use anyhow::Context;
 pub(crate) use connection::EtcdConnection;
 use std::fs;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 pub(crate) use tls::TlsFiles;
 
 /// The backend quota, which is enough for hours of puts.
 const QUOTA_BYTES: u64 = 8 << 30;
-const NODES: usize = 3;
-const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often a starting member is asked for its leader.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How to start etcd.
 #[derive(Debug, Clone)]
 pub(crate) struct EtcdSettings {
     pub(crate) program: PathBuf,
-    pub(crate) endpoints: Endpoints,
     /// Whether clients and peers use mutual TLS.
     pub(crate) tls: bool,
     /// Replaces etcd's default limit on the size of a request.
@@ -38,8 +34,7 @@ pub(crate) struct EtcdSettings {
 /// Three running members.
 pub(crate) struct Etcd {
     processes: Vec<Supervised>,
-    client_ports: Vec<u16>,
-    endpoints: Endpoints,
+    addresses: Vec<SocketAddr>,
     tls: Option<TlsFiles>,
 }
 
@@ -55,17 +50,18 @@ pub(crate) fn find() -> anyhow::Result<PathBuf> {
 
 impl Etcd {
     /// Starts three members with their data in `folder`, and waits until all of them know a leader.
-    pub(crate) async fn start(folder: &Path, settings: &EtcdSettings) -> anyhow::Result<Etcd> {
+    pub(crate) async fn start(site: Site<'_>, folder: &Path, settings: &EtcdSettings) -> anyhow::Result<Etcd> {
         fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
-        let tls = if settings.tls { Some(TlsFiles::create(folder)?) } else { None };
-        let client_ports = raftkv::ports::free_runs_of_three(NODES.try_into()?)?;
-        let mut etcd = Etcd { processes: Vec::new(), client_ports, endpoints: settings.endpoints, tls };
-        for number in 0..NODES {
+        let addresses = site.choose_addresses()?;
+        let tls = if settings.tls { Some(TlsFiles::create(folder, &addresses)?) } else { None };
+        let mut etcd = Etcd { processes: Vec::new(), addresses, tls };
+        for number in 0..etcd.addresses.len() {
             let name = member_name(number);
-            let mut arguments = etcd.arguments(number, &folder.join(&name));
-            arguments.extend(settings.request_bytes_max.map(|bytes| format!("--max-request-bytes={bytes}")));
+            let mut command = site.command(number, &settings.program)?;
+            command.args(etcd.arguments(number, &folder.join(&name)));
+            command.args(settings.request_bytes_max.map(|bytes| format!("--max-request-bytes={bytes}")));
             let log = folder.join(format!("{name}.log"));
-            etcd.processes.push(Supervised::start(&format!("etcd {name}"), &settings.program, &arguments, log)?);
+            etcd.processes.push(Supervised::start(&format!("etcd {name}"), command, log)?);
         }
         etcd.wait_for_leader().await?;
         Ok(etcd)
@@ -73,10 +69,11 @@ impl Etcd {
 
     fn arguments(&self, number: usize, data: &Path) -> Vec<String> {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
-        let client = format!("{scheme}://127.0.0.1:{}", self.client_ports[number]);
-        let peer = |number: usize| format!("{scheme}://127.0.0.1:{}", self.client_ports[number] + 1);
+        let client = format!("{scheme}://{}", self.addresses[number]);
+        let peer =
+            |number: usize| format!("{scheme}://{}:{}", self.addresses[number].ip(), self.addresses[number].port() + 1);
         let members: Vec<String> =
-            (0..NODES).map(|number| format!("{}={}", member_name(number), peer(number))).collect();
+            (0..self.addresses.len()).map(|number| format!("{}={}", member_name(number), peer(number))).collect();
         let mut arguments = vec![
             format!("--name={}", member_name(number)),
             format!("--data-dir={}", data.display()),
@@ -100,47 +97,19 @@ impl Etcd {
         }
         arguments
     }
-
-    async fn wait_for_leader(&mut self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + START_TIMEOUT;
-        loop {
-            self.check_running()?;
-            let Err(error) = self.leader().await else { return Ok(()) };
-            if Instant::now() > deadline {
-                let logs: String = self.processes.iter().map(Supervised::log_tail).collect();
-                return Err(error.context(format!("etcd has no leader after {} s\n{logs}", START_TIMEOUT.as_secs())));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    }
 }
 
 impl Members for Etcd {
-    async fn open(&self, node: usize) -> anyhow::Result<EtcdConnection> {
-        EtcdConnection::open(self.client_ports[node], self.tls.as_ref()).await
+    fn addresses(&self) -> &[SocketAddr] {
+        &self.addresses
     }
 
-    fn etcd_endpoints(&self) -> (&[u16], Option<TlsFiles>) {
-        (&self.client_ports, self.tls.clone())
+    fn tls(&self) -> Option<TlsFiles> {
+        self.tls.clone()
     }
 
     fn processes(&mut self) -> &mut [Supervised] {
         &mut self.processes
-    }
-
-    /// Returns the position of the leader on which all members agree.
-    async fn leader(&self) -> anyhow::Result<usize> {
-        let mut members = Vec::new();
-        for port in &self.client_ports {
-            let status = EtcdConnection::open(*port, self.tls.as_ref()).await?.status().await?;
-            let header = status.header.context("etcd's response has no header")?;
-            members.push((header.member_id, status.leader));
-        }
-        let (_, leader) = members[0];
-        if leader == 0 || members.iter().any(|(_, other)| *other != leader) {
-            bail!("the members do not agree on a leader: {members:?}");
-        }
-        members.iter().position(|(member, _)| *member == leader).context("the leader is not among the members")
     }
 }
 
@@ -151,13 +120,12 @@ fn member_name(number: usize) -> String {
 impl Cluster for Etcd {
     type Target = EtcdConnection;
 
-    async fn connect(&self, connections: usize) -> anyhow::Result<Vec<EtcdConnection>> {
-        let ports = self.endpoints.choose(&self.client_ports, self.leader().await?);
-        let mut opened = Vec::new();
-        for port in ports.iter().cycle().take(connections) {
-            opened.push(EtcdConnection::open(*port, self.tls.as_ref()).await?);
-        }
-        Ok(opened)
+    fn members(&self) -> &impl Members {
+        self
+    }
+
+    async fn dial(&self, address: SocketAddr) -> anyhow::Result<EtcdConnection> {
+        EtcdConnection::open(address, self.tls.as_ref()).await
     }
 
     fn process_ids(&self) -> Vec<u32> {

@@ -5,6 +5,7 @@
 
 use crate::cpu::CpuClock;
 use crate::measurement::{CpuUse, Failures, Measurement};
+use crate::memory::in_parallel;
 use crate::target::Target;
 use crate::workload::{Choices, Operation, Workload};
 use anyhow::{Context, bail};
@@ -71,6 +72,21 @@ pub(crate) async fn run<T: Target>(
         bail!("no {} succeeded in {} s: {cause}", plan.operation, plan.measured.as_secs());
     }
     Ok(Measurement { timings, failures, measured: plan.measured, cpu: cpu? })
+}
+
+/// Sends one operation on each connection. raftkv's own client connects, finds the leader and opens
+/// its session only then, and on slow links that could outlast the warm-up.
+pub(crate) async fn establish(connections: &[impl Target], operation: Operation) -> anyhow::Result<()> {
+    let send = |index: usize| {
+        let target = connections[index].clone();
+        async move {
+            match operation {
+                Operation::Put => target.put("connected".into(), "yes".into()).await,
+                Operation::Get => target.get("connected".into()).await.map(drop),
+            }
+        }
+    };
+    in_parallel(connections.len(), send).await.map(drop)
 }
 
 async fn measure_cpu(window: &Window, store_processes: &[u32]) -> anyhow::Result<CpuUse> {

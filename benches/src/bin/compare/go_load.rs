@@ -4,12 +4,13 @@
 use crate::counts::{Counts, Traced, Tracer};
 use crate::cpu::CpuClock;
 use crate::etcd::TlsFiles;
+use crate::members::Members;
 use crate::memory::status_number;
 use crate::say;
-use crate::scenarios::Members;
 use crate::supervised::Supervised;
 use anyhow::{Context, ensure};
 use serde::Deserialize;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Stdio;
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -87,8 +88,7 @@ impl Load {
     }
 
     fn command(&self, members: &impl Members) -> anyhow::Result<Command> {
-        let (ports, tls) = members.etcd_endpoints();
-        let mut command = command(ports, tls)?;
+        let mut command = command(members.addresses(), members.tls())?;
         command.args(self.options.iter().map(|(name, value)| format!("-{name}={value}")));
         let phase =
             |(name, seconds): &(&str, Option<u64>)| seconds.map_or((*name).to_owned(), |it| format!("{name}:{it}s"));
@@ -97,9 +97,9 @@ impl Load {
     }
 }
 
-/// Returns the command that connects the generator to these ports, with its stdout piped.
-pub(crate) fn command(ports: &[u16], tls: Option<TlsFiles>) -> anyhow::Result<Command> {
-    let endpoints: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+/// Returns the command that connects the generator to these addresses, with its stdout piped.
+pub(crate) fn command(addresses: &[SocketAddr], tls: Option<TlsFiles>) -> anyhow::Result<Command> {
+    let endpoints: Vec<String> = addresses.iter().map(SocketAddr::to_string).collect();
     let mut command = Command::new(find()?);
     command.args(["-endpoints", &endpoints.join(",")]).stdout(Stdio::piped()).kill_on_drop(true);
     if let Some(tls) = tls {

@@ -4,9 +4,10 @@ use crate::arguments::Arguments;
 use crate::etcd::EtcdConnection;
 use crate::generator::{self, Plan};
 use crate::measurement::Measurement;
+use crate::members::Members;
 use crate::memory::status_number;
-use crate::scenarios::{Members, SETTLING, fill, milliseconds, until_done};
-use crate::target::Cluster;
+use crate::scenarios::{SETTLING, fill, milliseconds, until_done};
+use crate::target::{Cluster, Endpoints};
 use crate::workload::{Operation, Workload};
 use anyhow::ensure;
 use etcd_api::etcdserverpb::{RangeRequest, RangeResponse};
@@ -29,7 +30,7 @@ pub(crate) async fn rate(
     arguments: &Arguments,
 ) -> anyhow::Result<f64> {
     let (warm_up, measured) = (Duration::from_secs(arguments.warmup), Duration::from_secs(arguments.seconds));
-    let connections = nodes.connect(arguments.connections_for(clients)).await?;
+    let connections = nodes.connect(Endpoints::Leader, arguments.connections_for(clients)).await?;
     let Measurement { timings, failures, .. } =
         generator::run(&connections, workload, Plan { operation, clients, warm_up, measured }, &[]).await?;
     ensure!(failures.count == 0, "a {operation} failed: {}", failures.first.unwrap_or_default());
@@ -80,7 +81,7 @@ async fn probe_lag(
 
 async fn connect_all(nodes: &impl Members) -> anyhow::Result<Vec<EtcdConnection>> {
     let mut connections = Vec::new();
-    for node in 0..nodes.etcd_endpoints().0.len() {
+    for node in 0..nodes.addresses().len() {
         connections.push(nodes.open(node).await?);
     }
     Ok(connections)

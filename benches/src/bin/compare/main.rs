@@ -7,11 +7,12 @@
 //! disk. The two runs of a round are compared with each other, so a machine that becomes slower or
 //! faster favours neither store.
 //!
-//! Everything stays on loopback and in one temporary directory. At the end the directory is
-//! removed, and all started processes are stopped. `docs/benchmarks.md` explains the table of
-//! results.
+//! Everything stays on loopback or on the test bed's machines, and in one temporary directory. At the
+//! end the directory is removed, and all started processes are stopped. `docs/benchmarks.md` explains
+//! the table of results.
 
 mod arguments;
+mod conditions;
 mod counts;
 mod cpu;
 mod distance;
@@ -19,8 +20,10 @@ mod etcd;
 mod generator;
 mod go_load;
 mod growth;
+mod latency;
 mod machine;
 mod measurement;
+mod members;
 mod memory;
 mod neighbours;
 mod raftkv;
@@ -30,33 +33,32 @@ mod report;
 mod results;
 mod scenarios;
 mod scorecard;
+mod site;
 mod soak;
 mod stage;
 mod statistics;
 mod supervised;
 mod target;
+mod testbed;
 mod traffic;
+mod turn;
 mod workload;
 
 use anyhow::{Context, bail};
 use arguments::Arguments;
 use clap::Parser;
-use etcd::{Etcd, EtcdConnection, EtcdSettings};
-use generator::Plan;
 use machine::Machine;
-use raftkv::Raftkv;
-use raftkv_etcd::RaftkvEtcd;
-use raftkv_http::RaftkvHttp;
-use results::{Cell, Results, Settings, Store};
+use results::{Results, Settings, Store};
 use scorecard::Scorecard;
+use site::{NODES, Site};
 use stage::Stage;
+use std::cell::Cell;
 use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
-use target::Cluster;
 use tokio::signal::unix::{SignalKind, signal};
+use turn::Turn;
 use workload::Workload;
 
 /// The load generator shares the CPUs with the stores, so it uses a fast allocator.
@@ -68,10 +70,10 @@ fn main() -> ExitCode {
     let outcome = if arguments.next().is_some_and(|first| first == supervised::FLAG) {
         Err(supervised::become_program(arguments))
     } else {
-        measure(&Arguments::parse())
+        start(&Arguments::parse())
     };
     match outcome {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(code) => code,
         Err(error) => {
             say(&format!("compare: {error:#}\n"));
             ExitCode::FAILURE
@@ -79,32 +81,47 @@ fn main() -> ExitCode {
     }
 }
 
-fn measure(arguments: &Arguments) -> anyhow::Result<()> {
+fn start(arguments: &Arguments) -> anyhow::Result<ExitCode> {
+    arguments.check()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start a runtime")?;
+    if arguments.needs_testbed() && !testbed::is_inside() {
+        return runtime.block_on(testbed::run_again(arguments.conditions.sync_delay_us.is_some()));
+    }
+    let kills = Cell::new(0);
     // This runs on the main thread, which therefore outlives every process that it starts.
     let results = runtime.block_on(async {
         let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
         let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
         // A signal drops the future, and with it the nodes and the temporary directory.
         tokio::select! {
-            results = run(arguments) => results,
+            results = run(arguments, &kills) => results,
             _ = interrupt.recv() => bail!("interrupted; the run is incomplete, so there are no results"),
             _ = terminate.recv() => bail!("terminated; the run is incomplete, so there are no results"),
         }
-    })?;
+    });
+    let outcome = results.and_then(|results| write_results(arguments, &results));
+    if kills.get() > 0 {
+        let message = format!("the kernel killed {} of raftkv's nodes at --raftkv-memory-mib", kills.get());
+        outcome.context(message.clone())?;
+        bail!(message);
+    }
+    outcome.map(|()| ExitCode::SUCCESS)
+}
+
+fn write_results(arguments: &Arguments, results: &Results) -> anyhow::Result<()> {
     let table = if arguments.memory {
-        report::memory(&results)
+        report::memory(results)
     } else {
-        report::markdown(&results) + &Scorecard::of(&results).markdown() + &neighbours::markdown(&results.neighbours)
+        report::markdown(results) + &Scorecard::of(results).markdown() + &neighbours::markdown(&results.neighbours)
     };
     let mut out = std::io::stdout().lock();
     out.write_all(table.as_bytes()).and_then(|()| out.flush()).context("cannot write the table")?;
     if let Some(path) = &arguments.svg {
-        std::fs::write(path, Scorecard::of(&results).svg())
+        std::fs::write(path, Scorecard::of(results).svg(arguments.conditions))
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
     if let Some(path) = &arguments.json {
-        let json = serde_json::to_vec_pretty(&results).context("cannot write the results as JSON")?;
+        let json = serde_json::to_vec_pretty(results).context("cannot write the results as JSON")?;
         std::fs::write(path, json).with_context(|| format!("cannot write {}", path.display()))?;
         say(&format!("Raw results are in {}.\n", path.display()));
     }
@@ -117,7 +134,7 @@ struct Programs {
     raftkv: Option<PathBuf>,
 }
 
-async fn run(arguments: &Arguments) -> anyhow::Result<Results> {
+async fn run(arguments: &Arguments, kills: &Cell<u64>) -> anyhow::Result<Results> {
     let stores = arguments.stores();
     let (programs, versions) = find_programs(arguments, &stores)?;
     raftkv_benches::warn_if_unoptimized();
@@ -128,11 +145,15 @@ async fn run(arguments: &Arguments) -> anyhow::Result<Results> {
     }
     let parent = arguments.data_parent()?;
     let machine = Machine::detect(&parent)?;
-    machine.check_disk(&parent)?;
+    if !arguments.keeps_data_in_memory() {
+        machine.check_disk(&parent)?;
+    }
     let folder = tempfile::Builder::new()
         .prefix("compare-")
         .tempdir_in(&parent)
         .with_context(|| format!("cannot create a directory in {}; choose another with --dir", parent.display()))?;
+    let conditions = arguments.conditions;
+    let site = Site { nodes: NODES, conditions, is_on_testbed: conditions.need_machines(), kills };
     let settings = Settings {
         rounds: arguments.rounds,
         warm_up_seconds: arguments.warmup,
@@ -142,6 +163,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<Results> {
         connections: arguments.connections,
         etcd_endpoints: arguments.etcd_endpoints,
         raftkv_endpoints: arguments.raftkv_endpoints,
+        conditions,
     };
     let mut results = Results {
         machine,
@@ -151,12 +173,13 @@ async fn run(arguments: &Arguments) -> anyhow::Result<Results> {
         memory: Vec::new(),
         scores: Vec::new(),
         neighbours: Vec::new(),
+        kills: 0,
     };
     let workload = Arc::new(Workload::new(arguments.keys, arguments.value_bytes));
     for round in 1..=arguments.rounds {
         for store in stores.iter().filter(|_| !arguments.scenarios_only) {
             let data = folder.path().join(format!("{round}-{}", store.name().replace(' ', "-")));
-            let turn = Turn { arguments, round, store: *store, workload: &workload };
+            let turn = Turn { arguments, round, store: *store, workload: &workload, site };
             turn.run(&data, &programs, &mut results).await?;
             std::fs::remove_dir_all(&data).with_context(|| format!("cannot remove {}", data.display()))?;
             // The kernel writes the rest of this store's data now, so that this does not slow the
@@ -165,7 +188,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<Results> {
         }
         for scenario in &arguments.scenarios {
             say(&format!("round {round} of {}: {scenario:?}\n", arguments.rounds));
-            let stage = Stage { arguments, programs: &programs, folder: folder.path() };
+            let stage = Stage { arguments, programs: &programs, folder: folder.path(), site };
             for score in stage.run_scenario(*scenario, &mut results.neighbours).await? {
                 say(&format!("  {}: {:.1}; {}: {:.1}\n", score.name, score.ours, score.against, score.theirs));
                 results.scores.push(score);
@@ -173,7 +196,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<Results> {
         }
     }
     folder.close().context("cannot remove the temporary directory")?;
-    Ok(results)
+    Ok(Results { kills: kills.get(), ..results })
 }
 
 fn find_programs(arguments: &Arguments, stores: &[Store]) -> anyhow::Result<(Programs, Vec<(Store, String)>)> {
@@ -190,98 +213,6 @@ fn find_programs(arguments: &Arguments, stores: &[Store]) -> anyhow::Result<(Pro
         versions.push((*store, target::version_of(program)?));
     }
     Ok((programs, versions))
-}
-
-/// The run of one store in one round.
-struct Turn<'a> {
-    arguments: &'a Arguments,
-    round: usize,
-    store: Store,
-    workload: &'a Arc<Workload>,
-}
-
-impl Turn<'_> {
-    async fn run(&self, data: &Path, programs: &Programs, results: &mut Results) -> anyhow::Result<()> {
-        let cells = &mut results.cells;
-        match (self.store, &programs.etcd, &programs.raftkv) {
-            (Store::Raftkv, _, Some(program)) => {
-                self.measure(Raftkv::start(data, program, self.arguments.raftkv_endpoints).await?, cells).await
-            }
-            (Store::RaftkvHttp, _, Some(program)) => {
-                let nodes = Raftkv::start(data, program, self.arguments.raftkv_endpoints).await?;
-                self.measure(RaftkvHttp(nodes), cells).await
-            }
-            (Store::RaftkvEtcd, _, Some(program)) => {
-                let nodes = Raftkv::start(data, program, self.arguments.raftkv_endpoints).await?;
-                if self.arguments.memory {
-                    return self.measure_memory(RaftkvEtcd(nodes), results).await;
-                }
-                self.measure(RaftkvEtcd(nodes), cells).await
-            }
-            (Store::Etcd | Store::EtcdTls, Some(program), _) => {
-                let settings = EtcdSettings {
-                    program: program.clone(),
-                    endpoints: self.arguments.etcd_endpoints,
-                    tls: self.store == Store::EtcdTls,
-                    request_bytes_max: None,
-                };
-                let nodes = Etcd::start(data, &settings).await?;
-                if self.arguments.memory {
-                    return self.measure_memory(nodes, results).await;
-                }
-                self.measure(nodes, cells).await
-            }
-            (store, _, _) => bail!("internal error: the binary of {} was not located", store.name()),
-        }
-        .with_context(|| format!("round {} of {}", self.round, self.store.name()))
-    }
-
-    async fn measure_memory<C: Cluster<Target = EtcdConnection>>(
-        &self,
-        mut cluster: C,
-        results: &mut Results,
-    ) -> anyhow::Result<()> {
-        say(&format!("round {} of {}: {}\n", self.round, self.arguments.rounds, self.store.name()));
-        let measured = memory::measure(&cluster).await;
-        cluster.check_running()?;
-        results.memory.push((self.store, measured?));
-        cluster.stop().await
-    }
-
-    async fn measure<C: Cluster>(&self, mut cluster: C, cells: &mut Vec<Cell>) -> anyhow::Result<()> {
-        let processes = cluster.process_ids();
-        say(&format!(
-            "round {} of {}: {} runs as processes {processes:?}\n",
-            self.round,
-            self.arguments.rounds,
-            self.store.name()
-        ));
-        let first = cluster.connect(1).await?;
-        generator::preload(&first[0], self.workload).await?;
-        drop(first);
-        for operation in &self.arguments.operations {
-            for clients in &self.arguments.clients {
-                let plan = Plan {
-                    operation: *operation,
-                    clients: *clients,
-                    warm_up: Duration::from_secs(self.arguments.warmup),
-                    measured: Duration::from_secs(self.arguments.seconds),
-                };
-                let connections = cluster.connect(self.arguments.connections_for(*clients)).await?;
-                let outcome = generator::run(&connections, self.workload, plan, &processes).await;
-                cluster.check_running()?;
-                let measurement = outcome.with_context(|| format!("{operation} with {clients} clients"))?;
-                let cell = Cell::new(self.round, self.store, *operation, *clients, connections.len(), &measurement);
-                say(&format!(
-                    "  {operation} with {clients} clients: {:.0}/s, p99 {:.2} ms\n",
-                    cell.operations_per_second,
-                    cell.p99_us as f64 / 1e3
-                ));
-                cells.push(cell);
-            }
-        }
-        cluster.stop().await
-    }
 }
 
 /// Writes progress and errors to stderr, because stdout is only for the table.

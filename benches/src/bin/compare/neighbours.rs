@@ -14,11 +14,11 @@ mod table;
 mod trial;
 
 use crate::go_load::reset_peak_memory;
+use crate::members::Members;
 use crate::memory::status_number;
 use crate::results::Store;
 use crate::say;
-use crate::scenarios::Members;
-use crate::target::Cluster;
+use crate::target::{Cluster, Endpoints};
 pub(crate) use kind::Neighbour;
 use large_writers::LargeWriters;
 use role::Cast;
@@ -58,7 +58,7 @@ async fn disturb(
 ) -> anyhow::Result<Disturbed> {
     let nodes = cluster.process_ids();
     if neighbour == Neighbour::Writers8m {
-        let connections = cluster.connect(large_writers::WRITERS).await?;
+        let connections = cluster.connect(Endpoints::Leader, large_writers::WRITERS).await?;
         let victim = cast.victim().await?;
         let measure = async {
             let writers = LargeWriters::start(connections);

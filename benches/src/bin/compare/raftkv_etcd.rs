@@ -1,8 +1,10 @@
 //! A three-node raftkv cluster, accessed through its etcd API.
 
 use crate::etcd::EtcdConnection;
+use crate::members::Members;
 use crate::raftkv::Raftkv;
 use crate::target::Cluster;
+use std::net::SocketAddr;
 
 /// Three running nodes.
 pub(crate) struct RaftkvEtcd(pub(crate) Raftkv);
@@ -10,14 +12,12 @@ pub(crate) struct RaftkvEtcd(pub(crate) Raftkv);
 impl Cluster for RaftkvEtcd {
     type Target = EtcdConnection;
 
-    async fn connect(&self, connections: usize) -> anyhow::Result<Vec<EtcdConnection>> {
-        let ports = self.0.ports_from_leader().await?;
-        let tls = self.0.tls_files();
-        let mut opened = Vec::new();
-        for port in ports.iter().cycle().take(connections) {
-            opened.push(EtcdConnection::open(*port, Some(&tls)).await?);
-        }
-        Ok(opened)
+    fn members(&self) -> &impl Members {
+        &self.0
+    }
+
+    async fn dial(&self, address: SocketAddr) -> anyhow::Result<EtcdConnection> {
+        EtcdConnection::open(address, Some(&self.0.tls_files())).await
     }
 
     fn process_ids(&self) -> Vec<u32> {

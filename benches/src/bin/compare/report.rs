@@ -1,16 +1,13 @@
 //! Formats the results as Markdown.
 
 use crate::memory::Memory;
-use crate::results::{Cell, Results, Store};
+use crate::results::{Cell, Results, Row, Store};
 use crate::statistics::{Ratio, median};
-use crate::target::Endpoints;
-use crate::workload::Operation;
+use crate::target::{Beside, Endpoints};
 use std::fmt::Write;
 
 /// If other programs used more CPUs than this during a cell, its figures are unreliable.
 const ELSEWHERE_CPUS_MAX: f64 = 0.25;
-
-type Row = (Operation, usize);
 
 /// Returns the report: a sentence about the run, the table, the CPU time, and warnings about
 /// anything unusual.
@@ -21,6 +18,12 @@ pub(crate) fn markdown(results: &Results) -> String {
     }
     text.push('\n');
     text.push_str(&comparison(results));
+    if results.cells.iter().any(|cell| cell.is_redirected) {
+        text.push_str(
+            "\nThe follower redirects the puts of raftkv's own client, which then crosses the link to the leader itself. \
+             --raftkv-etcd and --raftkv-http measure puts that the follower serves.\n",
+        );
+    }
     text.push_str(
         "\nMedian CPU time per operation in µs, for the three nodes together and for the load generator.\n\n",
     );
@@ -48,7 +51,15 @@ pub(crate) fn memory(results: &Results) -> String {
         });
         std::iter::once(load.to_owned()).chain(peaks).collect()
     });
-    table(&columns, rows)
+    table(&columns, rows) + &conditions(results)
+}
+
+fn conditions(results: &Results) -> String {
+    let conditions = results.settings.conditions;
+    let Some(sentence) = conditions.describe() else { return String::new() };
+    let kills =
+        conditions.raftkv_memory_mib.map(|_| format!(" Nodes that exceeded their memory limit: {}.", results.kills));
+    format!("\n{sentence}{}\n", kills.unwrap_or_default())
 }
 
 fn header(results: &Results) -> String {
@@ -73,7 +84,8 @@ fn header(results: &Results) -> String {
         grouped(settings.keys as f64),
     );
     for (name, endpoints) in [("etcd", settings.etcd_endpoints), ("raftkv", settings.raftkv_endpoints)] {
-        if results.versions.iter().any(|(store, _)| store.is_raftkv() == (name == "raftkv")) {
+        let is_measured = results.versions.iter().any(|(store, _)| store.is_raftkv() == (name == "raftkv"));
+        if is_measured && !settings.conditions.are_slowing() {
             let _ = match endpoints {
                 Endpoints::Leader => write!(text, ", to {name}'s leader"),
                 Endpoints::All => write!(text, ", to all nodes of {name} in turn"),
@@ -86,7 +98,7 @@ fn header(results: &Results) -> String {
         rounds => format!("medians of {rounds} rounds, the stores taking turns"),
     };
     let _ = writeln!(text, "; {} s after {} s of warm-up; {rounds}.", settings.seconds, settings.warm_up_seconds);
-    text
+    text + &conditions(results)
 }
 
 fn security(store: Store) -> &'static str {
@@ -139,8 +151,8 @@ fn cpu(results: &Results) -> String {
     table(&columns, rows)
 }
 
-fn row_labels((operation, clients): Row) -> Vec<String> {
-    vec![operation.to_string(), grouped(clients as f64)]
+fn row_labels((operation, clients, beside): Row) -> Vec<String> {
+    vec![operation.to_string() + Beside::suffix(beside), grouped(clients as f64)]
 }
 
 fn throughput(results: &Results, store: Store, row: Row) -> String {
@@ -150,7 +162,8 @@ fn throughput(results: &Results, store: Store, row: Row) -> String {
 fn latency(results: &Results, store: Store, row: Row) -> String {
     let p50 = figure(results, store, row, |cell| cell.p50_us as f64 / 1e3, 2);
     let p99 = figure(results, store, row, |cell| cell.p99_us as f64 / 1e3, 2);
-    format!("{p50} / {p99}")
+    let is_redirected = results.cells.iter().any(|cell| cell.store == store && cell.row() == row && cell.is_redirected);
+    format!("{p50} / {p99}{}", if is_redirected { " (redirected)" } else { "" })
 }
 
 fn figure(results: &Results, store: Store, row: Row, figure: impl Fn(&Cell) -> f64, decimals: usize) -> String {
@@ -196,10 +209,11 @@ fn warnings(results: &Results) -> String {
 
 fn describe(cell: &Cell) -> String {
     format!(
-        "{} {} with {} clients, round {}",
+        "{} {} with {} clients{}, round {}",
         cell.store.name(),
         cell.operation,
         grouped(cell.clients as f64),
+        Beside::suffix(cell.beside),
         cell.round
     )
 }
@@ -230,9 +244,11 @@ pub(crate) fn grouped(value: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::conditions::Conditions;
     use crate::machine::Machine;
     use crate::measurement::{CpuUse, Failures, Measurement};
     use crate::results::Settings;
+    use crate::workload::Operation;
     use std::time::Duration;
 
     fn cell(round: usize, store: Store, operation: Operation, clients: usize, operations: u64) -> Cell {
@@ -249,8 +265,7 @@ mod tests {
         Cell::new(
             round,
             store,
-            operation,
-            clients,
+            (operation, clients, None),
             1,
             &Measurement {
                 timings: meter.timings(),
@@ -279,11 +294,13 @@ mod tests {
                 connections: None,
                 etcd_endpoints: Endpoints::Leader,
                 raftkv_endpoints: Endpoints::Leader,
+                conditions: Conditions::default(),
             },
             cells,
             memory: Vec::new(),
             scores: Vec::new(),
             neighbours: Vec::new(),
+            kills: 0,
         }
     }
 

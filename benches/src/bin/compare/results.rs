@@ -1,12 +1,13 @@
 //! The raw results, which can be written as JSON: every measurement of every round, and the
 //! settings.
 
+use crate::conditions::Conditions;
 use crate::machine::Machine;
 use crate::measurement::Measurement;
 use crate::memory::Memory;
 use crate::neighbours::Trial;
 use crate::scorecard::Score;
-use crate::target::Endpoints;
+use crate::target::{Beside, Endpoints};
 use crate::workload::Operation;
 use serde::Serialize;
 use std::time::Duration;
@@ -61,7 +62,11 @@ pub(crate) struct Settings {
     pub(crate) connections: Option<usize>,
     pub(crate) etcd_endpoints: Endpoints,
     pub(crate) raftkv_endpoints: Endpoints,
+    pub(crate) conditions: Conditions,
 }
+
+/// An operation, a number of clients, and their position.
+pub(crate) type Row = (Operation, usize, Option<Beside>);
 
 /// One operation at one number of clients, for one store in one round.
 #[derive(Debug, Clone, Serialize)]
@@ -70,6 +75,10 @@ pub(crate) struct Cell {
     pub(crate) store: Store,
     pub(crate) operation: Operation,
     pub(crate) clients: usize,
+    /// The position of the clients if links or disks are emulated. It replaces the settings' endpoints.
+    pub(crate) beside: Option<Beside>,
+    /// Whether the clients sent their requests to the leader, although they were beside a follower.
+    pub(crate) is_redirected: bool,
     pub(crate) connections: usize,
     pub(crate) operations: u64,
     pub(crate) operations_per_second: f64,
@@ -92,8 +101,7 @@ impl Cell {
     pub(crate) fn new(
         round: usize,
         store: Store,
-        operation: Operation,
-        clients: usize,
+        (operation, clients, beside): Row,
         connections: usize,
         measurement: &Measurement,
     ) -> Cell {
@@ -107,6 +115,8 @@ impl Cell {
             store,
             operation,
             clients,
+            beside,
+            is_redirected: (store, operation, beside) == (Store::Raftkv, Operation::Put, Some(Beside::Follower)),
             connections,
             operations,
             operations_per_second: operations as f64 / measurement.measured.as_secs_f64(),
@@ -120,6 +130,10 @@ impl Cell {
             generator_cpu_us_per_operation: each_us(measurement.cpu.generator),
             cpus_used_elsewhere: measurement.cpu.elsewhere().as_secs_f64() / measurement.measured.as_secs_f64(),
         }
+    }
+
+    pub(crate) fn row(&self) -> Row {
+        (self.operation, self.clients, self.beside)
     }
 }
 
@@ -137,24 +151,24 @@ pub(crate) struct Results {
     pub(crate) scores: Vec<Score>,
     /// The results of the scenario `neighbours`, for each neighbour and store in each round.
     pub(crate) neighbours: Vec<Trial>,
+    /// The number of nodes that the kernel killed at `--raftkv-memory-mib`.
+    pub(crate) kills: u64,
 }
 
 impl Results {
     /// Returns one figure of a store for each round, in order.
-    pub(crate) fn over_rounds(&self, store: Store, row: (Operation, usize), figure: impl Fn(&Cell) -> f64) -> Vec<f64> {
-        let mut cells: Vec<&Cell> =
-            self.cells.iter().filter(|cell| cell.store == store && (cell.operation, cell.clients) == row).collect();
+    pub(crate) fn over_rounds(&self, store: Store, row: Row, figure: impl Fn(&Cell) -> f64) -> Vec<f64> {
+        let mut cells: Vec<&Cell> = self.cells.iter().filter(|cell| cell.store == store && cell.row() == row).collect();
         cells.sort_by_key(|cell| cell.round);
         cells.into_iter().map(figure).collect()
     }
 
-    /// Returns the rows of a table, in the order in which they were measured: each has an operation
-    /// and a number of clients.
-    pub(crate) fn rows(&self) -> Vec<(Operation, usize)> {
+    /// Returns the rows of a table, in the order in which they were measured.
+    pub(crate) fn rows(&self) -> Vec<Row> {
         let mut rows = Vec::new();
         for cell in &self.cells {
-            if !rows.contains(&(cell.operation, cell.clients)) {
-                rows.push((cell.operation, cell.clients));
+            if !rows.contains(&cell.row()) {
+                rows.push(cell.row());
             }
         }
         rows

@@ -1,10 +1,10 @@
 //! Scenarios that run on both stores in addition to the closed loop: range reads, leader failover
 //! and restart.
 
-use crate::etcd::{EtcdConnection, TlsFiles};
+use crate::conditions::Conditions;
+use crate::members::Members;
 use crate::memory::{in_parallel, status_number};
 use crate::statistics::median;
-use crate::supervised::Supervised;
 use crate::target::Target;
 use crate::workload::{Choices, Workload};
 use anyhow::{Context, ensure};
@@ -15,9 +15,6 @@ use tokio::time::{sleep, timeout};
 pub(crate) const VALUE_BYTES: usize = 256;
 /// etcd allows at most 128 operations in a transaction.
 const PUTS_PER_TRANSACTION: u64 = 100;
-/// The timeout of one attempt. etcd does not respond to a write that it has forwarded to a dead
-/// leader, so its clients must retry.
-pub(crate) const ATTEMPT: Duration = Duration::from_millis(100);
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// The time allowed for background work to finish after a load.
@@ -42,8 +39,11 @@ pub(crate) enum Scenario {
     /// The longest wait of a put, with raftkv at half its peak rate
     Soak,
     /// One put by raftkv-cli and by etcdctl at a round-trip time of 150 ms; each must be in the
-    /// directory of its server
+    /// directory of its server; needs root and `scripts/setup testbed`
     Distance,
+    /// Gets, puts, events, lease renewals and lock handovers at the leader and at the followers, under
+    /// 150 puts and 150 gets per second from etcd's Go client
+    Latency,
     /// Kubernetes: updates of 20,000 objects, with watchers and compaction
     KubernetesUpdates,
     /// Kubernetes: creating, listing and getting 100,000 objects
@@ -67,19 +67,10 @@ pub(crate) enum Scenario {
     Neighbours,
 }
 
-/// Access to the individual nodes of a store that serves etcd's API.
-pub(crate) trait Members {
-    async fn leader(&self) -> anyhow::Result<usize>;
-
-    async fn open(&self, node: usize) -> anyhow::Result<EtcdConnection>;
-
-    fn processes(&mut self) -> &mut [Supervised];
-    /// Returns the client ports of all nodes, and a client's files if the nodes use TLS.
-    fn etcd_endpoints(&self) -> (&[u16], Option<TlsFiles>);
-
-    async fn follower(&self) -> anyhow::Result<usize> {
-        Ok(usize::from(self.leader().await? == 0))
-    }
+/// Returns the timeout of one attempt. etcd does not respond to a write that it has forwarded to a
+/// dead leader, so its clients must retry. A request at a follower can need four round trips.
+pub(crate) fn attempt_timeout(conditions: Conditions) -> Duration {
+    Duration::from_millis(100) + 4 * conditions.commit_delay()
 }
 
 /// Writes every key of a workload once.
@@ -145,7 +136,7 @@ pub(crate) async fn failover(
 
 /// Returns the resident MiB of the median node, and the milliseconds from a follower's start to
 /// its first linearizable read.
-pub(crate) async fn restart(members: &mut impl Members) -> anyhow::Result<[f64; 2]> {
+pub(crate) async fn restart(members: &mut impl Members, attempt: Duration) -> anyhow::Result<[f64; 2]> {
     let workload = Workload::new(1_000_000, VALUE_BYTES);
     fill(members, &workload).await?;
     sleep(SETTLING).await;
@@ -156,7 +147,7 @@ pub(crate) async fn restart(members: &mut impl Members) -> anyhow::Result<[f64; 
     let began = Instant::now();
     members.processes()[node].start_again()?;
     let read = async || workload.check(&key, members.open(node).await?.get(key.clone()).await?.as_ref());
-    until_done(async || timeout(ATTEMPT, read()).await?).await?;
+    until_done(async || timeout(attempt, read()).await?).await?;
     Ok([resident, milliseconds(began.elapsed())])
 }
 

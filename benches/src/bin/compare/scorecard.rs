@@ -1,8 +1,10 @@
 //! The ratios between raftkv's results and their baselines, as a table and as a plot.
 
+use crate::conditions::Conditions;
 use crate::report::{grouped, table};
 use crate::results::{Cell, Results, Store};
 use crate::statistics::{Ratio, median};
+use crate::target::Beside;
 use crate::workload::Operation::{Get, Put};
 use serde::Serialize;
 use std::fmt::Write;
@@ -74,14 +76,24 @@ pub(crate) struct Scorecard(Vec<(Comparison, Ratio)>);
 
 impl Scorecard {
     pub(crate) fn of(results: &Results) -> Scorecard {
+        let positions = results.settings.conditions.positions().iter();
+        let closed_loop = positions.flat_map(|beside| Scorecard::closed_loop(results, *beside));
+        Scorecard::over_rounds(closed_loop.chain(results.scores.iter().map(Comparison::of)).collect())
+    }
+
+    fn closed_loop(results: &Results, beside: Option<Beside>) -> Vec<Comparison> {
         let mut scores = Vec::new();
-        let mut add = |name: String, store: Store, row, better: Better, figure: fn(&Cell) -> f64| {
+        let mut add = |name: String, store: Store, (operation, clients), better: Better, figure: fn(&Cell) -> f64| {
+            let row = (operation, clients, beside);
             let [ours, theirs] = [store, Store::Etcd].map(|store| results.over_rounds(store, row, figure));
             for (ours, theirs) in ours.into_iter().zip(theirs) {
                 scores.push(Comparison { name: name.clone(), against: ETCD, better, ours, theirs });
             }
         };
-        let who = |clients| if clients == 1 { "1 client".to_owned() } else { grouped(clients as f64) + " clients" };
+        let who = |clients| {
+            let noun = if clients == 1 { "client" } else { "clients" };
+            format!("{} {noun}{}", grouped(clients as f64), Beside::suffix(beside))
+        };
         let rate = |cell: &Cell| cell.operations_per_second;
         for row @ (operation, clients) in [(Put, 1), (Put, 64), (Put, 1000), (Get, 64), (Get, 1000)] {
             add(format!("{operation}s/s, {}", who(clients)), Store::Raftkv, row, Better::Higher, rate);
@@ -98,8 +110,7 @@ impl Scorecard {
             let name = format!("CPU per gRPC {operation}, {}, µs", who(1000));
             add(name, Store::RaftkvEtcd, (operation, 1000), Better::Lower, |cell| cell.store_cpu_us_per_operation);
         }
-        scores.extend(results.scores.iter().map(Comparison::of));
-        Scorecard::over_rounds(scores)
+        scores
     }
 
     fn over_rounds(mut scores: Vec<Comparison>) -> Scorecard {
@@ -136,7 +147,7 @@ impl Scorecard {
     }
 
     /// Returns a bar chart with a logarithmic axis. Each bar starts at etcd's result.
-    pub(crate) fn svg(&self) -> String {
+    pub(crate) fn svg(&self, conditions: Conditions) -> String {
         const ROW: usize = 26;
         const TOP: usize = 44;
         /// A ratio has no unit, so the labels omit these.
@@ -149,6 +160,9 @@ impl Scorecard {
              <text x='12' y='24' font-weight='bold'>How many times better than etcd (line: range of the rounds)</text>\n",
             bottom + 32
         );
+        if let Some(sentence) = conditions.describe() {
+            let _ = writeln!(svg, "<text x='12' y='39' font-size='11'>{sentence}</text>");
+        }
         for lead in [0.25, 0.5, 1.0, 2.0, 4.0, 8.0, 16.0] {
             let (x, y) = (x(lead), bottom + 18);
             let _ = writeln!(
@@ -189,6 +203,8 @@ mod tests {
         let text = card.markdown();
         assert!(text.contains("| rate | 2.0 | etcd: 1.0 | 2.00 (1.00–9.00) |\n"), "{text}");
         assert!(text.ends_with("| time | 2.0 | etcd: 1.0 | 2.00 (1.00–9.00) |\n\netcd wins: time.\n"), "{text}");
-        assert!(card.svg().contains("'end'>2.0×") && card.svg().contains("'end'>0.5×"));
+        let svg = card.svg(Conditions { rtt_us: Some(2500), ..Conditions::default() });
+        assert!(svg.contains(">Emulated: round trip 2.5 ms.<"), "{svg}");
+        assert!(svg.contains("'end'>2.0×") && svg.contains("'end'>0.5×"));
     }
 }

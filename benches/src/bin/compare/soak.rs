@@ -1,11 +1,12 @@
 //! Sends puts at half of the peak throughput for a long time, and measures the maximum latency.
 
 use crate::arguments::Arguments;
+use crate::generator::establish;
 use crate::growth::{CLIENTS, rate};
 use crate::raftkv::{Raftkv, RaftkvConnection};
 use crate::say;
 use crate::scenarios::SETTLING;
-use crate::target::{Cluster, Target};
+use crate::target::{Cluster, Endpoints, Target};
 use crate::workload::{Choices, Operation, Workload};
 use anyhow::Context;
 use std::convert::Infallible;
@@ -50,10 +51,8 @@ pub(crate) async fn soak(nodes: &Raftkv, folder: &Path, arguments: &Arguments) -
     let sustained =
         Arguments { seconds: arguments.soak_seconds.min(COMPACTION_INTERVAL.as_secs()), ..arguments.clone() };
     let half = rate(nodes, &workload, Operation::Put, CLIENTS, &sustained).await? / 2.0;
-    let connections = nodes.connect(arguments.connections_for(CLIENTS)).await?;
-    for connection in &connections {
-        connection.put("connected".into(), "yes".into()).await?;
-    }
+    let connections = nodes.connect(Endpoints::Leader, arguments.connections_for(CLIENTS)).await?;
+    establish(&connections, Operation::Put).await?;
     say(&format!("  {half:.0} puts per second for {} s\n", arguments.soak_seconds));
     let (began, count) = (Instant::now() + SETTLING, (half * arguments.soak_seconds as f64) as u64);
     let (mut clients, puts, syncs) = (JoinSet::new(), Arc::new(Longest::default()), Longest::default());

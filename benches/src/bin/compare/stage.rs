@@ -2,23 +2,25 @@
 //! its baseline.
 
 use crate::arguments::Arguments;
-use crate::distance::{self, Protocol};
 use crate::etcd::{Etcd, EtcdSettings};
 use crate::growth::Rates;
+use crate::members::Members;
 use crate::neighbours::{self, Trial};
 use crate::raftkv::Raftkv;
 use crate::results::Store;
-use crate::scenarios::{ATTEMPT, Members, Scenario, TIMEOUT, failover, range, restart};
+use crate::scenarios::{Scenario, TIMEOUT, attempt_timeout, failover, range, restart};
 use crate::scorecard::Goal::{AtLeast, AtMost};
 use crate::scorecard::Score;
+use crate::site::Site;
 use crate::soak::soak;
 use crate::target::{Cluster, Endpoints};
 use crate::traffic::{self, Traffic};
 use crate::workload::{Operation, Workload};
-use crate::{Programs, growth, say};
+use crate::{Programs, distance, growth, latency, say};
 use anyhow::Context;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::process::Command;
 
 const MANY_KEYS: u64 = 10_000_000;
@@ -33,6 +35,7 @@ pub(crate) struct Stage<'a> {
     pub(crate) arguments: &'a Arguments,
     pub(crate) programs: &'a Programs,
     pub(crate) folder: &'a Path,
+    pub(crate) site: Site<'a>,
 }
 
 impl Stage<'_> {
@@ -55,19 +58,11 @@ impl Stage<'_> {
                     Score::new("the first such range, ms", AtMost(0.5), ours[0], theirs[0]),
                 ]
             }
-            Scenario::Failover => {
-                let (theirs, over_grpc) = (self.etcd(at_follower).await?, self.raftkv(3, at_follower).await?);
-                let own = async |it: &mut Raftkv| {
-                    let writer = it.connect(1).await?.remove(0);
-                    failover(it, writer, TIMEOUT).await
-                };
-                vec![
-                    Score::new("gap after kill -9 of the leader, ms", AtMost(0.3), self.raftkv(3, own).await?, theirs),
-                    Score::new("that gap for etcd's clients, ms", AtMost(0.3), over_grpc, theirs),
-                ]
-            }
+            Scenario::Failover => self.failover().await?,
             Scenario::Restart => {
-                let (theirs, ours) = (self.etcd(restart).await?, self.raftkv(3, restart).await?);
+                let attempt = attempt_timeout(arguments.conditions);
+                let theirs = self.etcd(async |it| restart(it, attempt).await).await?;
+                let ours = self.raftkv(3, async |it| restart(it, attempt).await).await?;
                 vec![
                     Score::new("memory with a million keys, MiB", AtMost(0.25), ours[0], theirs[0]),
                     Score::new("restart with a million keys, ms", AtMost(0.25), ours[1], theirs[1]),
@@ -106,6 +101,7 @@ impl Stage<'_> {
                 }]
             }
             Scenario::Distance => vec![self.distance().await?],
+            Scenario::Latency => self.latency().await?,
             Scenario::KubernetesUpdates => self.traffic(Traffic::Updates).await?,
             Scenario::KubernetesPaced => self.traffic(Traffic::Paced).await?,
             Scenario::KubernetesReads => self.traffic(Traffic::Reads).await?,
@@ -129,22 +125,39 @@ impl Stage<'_> {
         })
     }
 
+    async fn failover(&self) -> anyhow::Result<Vec<Score>> {
+        let attempt = attempt_timeout(self.arguments.conditions);
+        let theirs = self.etcd(async |it| at_follower(it, attempt).await).await?;
+        let over_grpc = self.raftkv(3, async |it| at_follower(it, attempt).await).await?;
+        let own = async |it: &mut Raftkv| {
+            let writer = it.connect(Endpoints::Leader, 1).await?.remove(0);
+            self.site.beside(it.follower().await?, async || failover(it, writer, TIMEOUT).await).await
+        };
+        Ok(vec![
+            Score::new("gap after kill -9 of the leader, ms", AtMost(0.3), self.raftkv(3, own).await?, theirs),
+            Score::new("that gap for etcd's clients, ms", AtMost(0.3), over_grpc, theirs),
+        ])
+    }
+
+    async fn latency(&self) -> anyhow::Result<Vec<Score>> {
+        let seconds = self.arguments.seconds;
+        let theirs = self.etcd(async |it| latency::measure(it, seconds).await).await?;
+        let ours = self.raftkv(3, async |it| latency::measure(it, seconds).await).await?;
+        Ok(latency::scores(&ours, &theirs))
+    }
+
     async fn distance(&self) -> anyhow::Result<Score> {
         let etcdctl = self.programs.etcd.as_ref().context(BOTH)?.with_file_name("etcdctl");
         let cli = self.programs.raftkv.as_ref().context(BOTH)?.with_file_name("raftkv-cli");
-        let theirs = async |it: &mut Etcd| {
-            distance::put(Protocol::Tcp, it.etcd_endpoints().0[it.leader().await?], || Command::new(&etcdctl)).await
-        };
+        let stage = Stage { site: Site { is_on_testbed: true, ..self.site }, ..*self };
+        let theirs = stage.etcd(async |it| distance::put(it, Command::new(etcdctl)).await).await?;
         let ours = async |it: &mut Raftkv| {
             let tls = it.tls_files();
-            let client = || {
-                let mut command = Command::new(&cli);
-                command.arg("--ca").arg(&tls.authority).arg("--cert").arg(&tls.certificate).arg("--key").arg(&tls.key);
-                command
-            };
-            distance::put(Protocol::Udp, it.etcd_endpoints().0[it.leader().await?], client).await
+            let mut client = Command::new(cli);
+            client.arg("--ca").arg(tls.authority).arg("--cert").arg(tls.certificate).arg("--key").arg(tls.key);
+            distance::put(it, client).await
         };
-        let (theirs, ours) = (self.etcd(theirs).await?, self.raftkv(3, ours).await?);
+        let ours = stage.raftkv(3, ours).await?;
         Ok(Score::new("one put from the CLI at 150 ms round trip, ms", AtMost(1.3), ours, theirs))
     }
 
@@ -197,7 +210,7 @@ impl Stage<'_> {
 
     fn etcd_settings(&self) -> anyhow::Result<EtcdSettings> {
         let program = self.programs.etcd.clone().context(BOTH)?;
-        Ok(EtcdSettings { program, endpoints: Endpoints::Leader, tls: false, request_bytes_max: None })
+        Ok(EtcdSettings { program, tls: false, request_bytes_max: None })
     }
 
     async fn etcd<T>(&self, work: impl AsyncFnOnce(&mut Etcd) -> anyhow::Result<T>) -> anyhow::Result<T> {
@@ -210,16 +223,18 @@ impl Stage<'_> {
         work: impl AsyncFnOnce(&mut Etcd) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let data = self.data()?;
-        work(&mut Etcd::start(data.path(), &settings).await?).await.context("etcd")
+        let site = self.site.for_etcd();
+        site.emulate(async || work(&mut Etcd::start(site, data.path(), &settings).await?).await).await.context("etcd")
     }
 
     async fn raftkv<T>(
         &self,
-        nodes: usize,
+        nodes: u8,
         work: impl AsyncFnOnce(&mut Raftkv) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let (program, data) = (self.programs.raftkv.as_ref().context(BOTH)?, self.data()?);
-        work(&mut Raftkv::start_with(nodes, data.path(), program, Endpoints::Leader).await?).await.context("raftkv")
+        let site = Site { nodes, ..self.site };
+        site.emulate(async || work(&mut Raftkv::start(site, data.path(), program).await?).await).await.context("raftkv")
     }
 
     fn data(&self) -> std::io::Result<tempfile::TempDir> {
@@ -229,7 +244,7 @@ impl Stage<'_> {
     }
 }
 
-async fn at_follower(members: &mut impl Members) -> anyhow::Result<f64> {
+async fn at_follower(members: &mut impl Members, attempt: Duration) -> anyhow::Result<f64> {
     let writer = members.open(members.follower().await?).await?;
-    failover(members, writer, ATTEMPT).await
+    failover(members, writer, attempt).await
 }

@@ -11,7 +11,7 @@
 
 use anyhow::{Context, bail};
 use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -42,6 +42,15 @@ pub(crate) fn become_program(mut arguments: impl Iterator<Item = OsString>) -> a
     anyhow::Error::new(error).context(format!("cannot run {}", Path::new(&program).display()))
 }
 
+/// Returns a command for `program` whose process cannot outlive this process.
+pub(crate) fn command(program: &Path) -> anyhow::Result<Command> {
+    let mut command = Command::new(std::env::current_exe().context("cannot find the path of this executable")?);
+    command.arg(FLAG).arg(std::process::id().to_string()).arg(program);
+    // Ctrl-C in a terminal reaches only this program, which then stops its children.
+    command.process_group(0);
+    Ok(command)
+}
+
 /// A child process with its log.
 pub(crate) struct Supervised {
     name: String,
@@ -51,28 +60,15 @@ pub(crate) struct Supervised {
 }
 
 impl Supervised {
-    /// Starts `program` and writes its output to `log`.
-    pub(crate) fn start<A: AsRef<OsStr>>(
-        name: &str,
-        program: &Path,
-        arguments: &[A],
-        log: PathBuf,
-    ) -> anyhow::Result<Supervised> {
+    /// Starts a [`command`] and writes its output to `log`.
+    pub(crate) fn start(name: &str, mut command: Command, log: PathBuf) -> anyhow::Result<Supervised> {
         let output = fs::File::create(&log).with_context(|| format!("cannot create {}", log.display()))?;
         let errors =
             output.try_clone().with_context(|| format!("cannot duplicate the file descriptor of {}", log.display()))?;
-        let own_binary = std::env::current_exe().context("cannot find the path of this executable")?;
-        let mut command = Command::new(own_binary);
         let child = command
-            .arg(FLAG)
-            .arg(std::process::id().to_string())
-            .arg(program)
-            .args(arguments)
             .stdin(Stdio::null())
             .stdout(output)
             .stderr(errors)
-            // Ctrl-C in a terminal reaches only this program, which then shuts its nodes down gracefully.
-            .process_group(0)
             .spawn()
             .with_context(|| format!("cannot start {name}"))?;
         Ok(Supervised { name: name.to_owned(), log, command, child })

@@ -1,8 +1,10 @@
 //! The interface between the load generator and a store.
 
+use crate::members::Members;
 use anyhow::Context;
 use bytes::Bytes;
 use serde::Serialize;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
@@ -30,9 +32,9 @@ pub(crate) enum Endpoints {
 }
 
 impl Endpoints {
-    /// Returns the ports that connections go to, in turn: the leader's first, if it is among them.
-    pub(crate) fn choose(self, ports: &[u16], leader: usize) -> Vec<u16> {
-        let mut chosen = ports.to_vec();
+    /// Returns the nodes that connections go to, in turn: the leader's first, if it is among them.
+    pub(crate) fn choose<T: Clone>(self, nodes: &[T], leader: usize) -> Vec<T> {
+        let mut chosen = nodes.to_vec();
         chosen.rotate_left(leader);
         match self {
             Endpoints::Leader => chosen.truncate(1),
@@ -43,13 +45,49 @@ impl Endpoints {
     }
 }
 
+/// The node beside which the clients are placed, and to which they connect first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Beside {
+    Leader,
+    Follower,
+}
+
+impl Beside {
+    /// Returns the words that follow the name of a measurement.
+    pub(crate) fn suffix(beside: Option<Beside>) -> &'static str {
+        match beside {
+            None => "",
+            Some(Beside::Leader) => " beside the leader",
+            Some(Beside::Follower) => " beside a follower",
+        }
+    }
+}
+
 /// Three running nodes of one store. Dropping the cluster kills them.
 pub(crate) trait Cluster {
     /// A connection to this store.
     type Target: Target;
 
-    /// Opens this number of connections.
-    async fn connect(&self, connections: usize) -> anyhow::Result<Vec<Self::Target>>;
+    fn members(&self) -> &impl Members;
+
+    /// Opens one connection.
+    async fn dial(&self, address: SocketAddr) -> anyhow::Result<Self::Target>;
+
+    /// Opens this number of connections, to these addresses in turn.
+    async fn connect_to(&self, addresses: &[SocketAddr], connections: usize) -> anyhow::Result<Vec<Self::Target>> {
+        let mut opened = Vec::new();
+        for address in addresses.iter().cycle().take(connections) {
+            opened.push(self.dial(*address).await?);
+        }
+        Ok(opened)
+    }
+
+    /// Opens this number of connections, to these nodes in turn.
+    async fn connect(&self, endpoints: Endpoints, connections: usize) -> anyhow::Result<Vec<Self::Target>> {
+        let members = self.members();
+        self.connect_to(&endpoints.choose(members.addresses(), members.leader().await?), connections).await
+    }
 
     /// Returns the process ID of each node.
     fn process_ids(&self) -> Vec<u32>;

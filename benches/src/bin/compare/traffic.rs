@@ -81,8 +81,12 @@ impl Traffic {
                     score(1, "p99 of paced updates, ms", AtMost(1.0), p99_ms),
                     score(1, "peak memory during paced updates, MiB", AtMost(0.8), |phase| phase.memory_mib),
                     score(1, "context switches per paced update", AtMost(1.0), |phase| phase.context_switches),
-                    score(1, "KiB written per paced update", AtMost(1.0), |phase| phase.written_bytes / 1024.0),
                 ];
+                // The kernel counts no writes if the data is in memory.
+                if theirs[1].written_bytes > 0.0 {
+                    let written_kib = |phase: &Phase| phase.written_bytes / 1024.0;
+                    scores.push(score(1, "KiB written per paced update", AtMost(1.0), written_kib));
+                }
                 for (phase, name) in [(2, "system calls per paced update"), (3, "allocations per paced update")] {
                     let counts = ours[phase].traced.zip(theirs[phase].traced);
                     scores.extend(counts.map(|(ours, theirs)| Score::new(name, AtMost(1.0), ours, theirs)));

@@ -15,7 +15,7 @@ use hyper::http::uri::PathAndQuery;
 use hyper_util::rt::TokioIo;
 use prost::Message;
 use std::future::poll_fn;
-use std::net::Ipv4Addr;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
@@ -42,19 +42,18 @@ pub(crate) struct EtcdConnection {
 }
 
 impl EtcdConnection {
-    /// Connects to `127.0.0.1:port`.
-    pub(crate) async fn open(port: u16, tls: Option<&TlsFiles>) -> anyhow::Result<EtcdConnection> {
+    pub(crate) async fn open(address: SocketAddr, tls: Option<&TlsFiles>) -> anyhow::Result<EtcdConnection> {
         let scheme = if tls.is_some() { "https" } else { "http" };
-        let origin = Uri::try_from(format!("{scheme}://127.0.0.1:{port}"))?;
+        let origin = Uri::try_from(format!("{scheme}://{address}"))?;
         let tls = tls.cloned();
-        let socket = timeout(CONNECT_TIMEOUT, dial(port, tls.clone())).await?;
+        let socket = timeout(CONNECT_TIMEOUT, dial(address, tls.clone())).await?;
         let socket = socket.with_context(|| format!("cannot connect to {origin}"))?;
         let mut settings = h2::client::Builder::new();
         settings.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
         let (requests, connection) = settings.handshake(socket).await?;
         tokio::spawn(yielding(connection));
         let connector = tower::service_fn(move |_: Uri| {
-            let socket = dial(port, tls.clone());
+            let socket = dial(address, tls.clone());
             async { socket.await.map(TokioIo::new) }
         });
         // tonic refuses https:// here, because it does not know that the connector speaks TLS.
@@ -67,7 +66,7 @@ impl EtcdConnection {
         self.channel.clone()
     }
 
-    pub(super) async fn status(&self) -> anyhow::Result<StatusResponse> {
+    pub(crate) async fn status(&self) -> anyhow::Result<StatusResponse> {
         self.call("/etcdserverpb.Maintenance/Status", &StatusRequest {}).await
     }
 
@@ -142,8 +141,8 @@ trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 
-async fn dial(port: u16, tls: Option<TlsFiles>) -> anyhow::Result<Box<dyn Socket>> {
-    let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
+async fn dial(address: SocketAddr, tls: Option<TlsFiles>) -> anyhow::Result<Box<dyn Socket>> {
+    let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     Ok(match tls {
         None => Box::new(stream),

@@ -8,7 +8,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 /// A certificate authority and one certificate issued by it (ECDSA P-256, like raftkv's). The
-/// certificate is valid for servers and clients on 127.0.0.1.
+/// certificate is valid for all servers and clients.
 #[derive(Clone)]
 pub(crate) struct TlsFiles {
     /// The authority's certificate.
@@ -30,7 +30,7 @@ pub(crate) struct TlsFiles {
 
 impl TlsFiles {
     /// Creates the files in `folder`.
-    pub(super) fn create(folder: &Path) -> anyhow::Result<TlsFiles> {
+    pub(super) fn create(folder: &Path, servers: &[SocketAddr]) -> anyhow::Result<TlsFiles> {
         let authority_key = KeyPair::generate().context("cannot generate a key")?;
         let mut authority = CertificateParams::default();
         authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -40,7 +40,7 @@ impl TlsFiles {
 
         let key = KeyPair::generate().context("cannot generate a key")?;
         let mut leaf = CertificateParams::default();
-        leaf.subject_alt_names = vec![SanType::IpAddress(IpAddr::V4(Ipv4Addr::LOCALHOST))];
+        leaf.subject_alt_names = servers.iter().map(|server| SanType::IpAddress(server.ip())).collect();
         leaf.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         leaf.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let leaf_pem = leaf.signed_by(&key, &issuer).context("cannot issue a certificate")?.pem();
@@ -56,9 +56,9 @@ impl TlsFiles {
         Ok(files)
     }
 
-    /// Performs the TLS handshake with `127.0.0.1`, presenting the client certificate.
-    pub(super) async fn secure(&self, stream: TcpStream) -> anyhow::Result<TlsStream<TcpStream>> {
-        let name = ServerName::from(IpAddr::V4(Ipv4Addr::LOCALHOST));
+    /// Performs the TLS handshake, presenting the client certificate.
+    pub(crate) async fn secure(&self, stream: TcpStream) -> anyhow::Result<TlsStream<TcpStream>> {
+        let name = ServerName::from(stream.peer_addr()?.ip());
         let connector = TlsConnector::from(Arc::new(self.client_config()?));
         connector.connect(name, stream).await.context("cannot connect through TLS")
     }

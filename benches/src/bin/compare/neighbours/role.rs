@@ -5,19 +5,20 @@
 use super::Neighbour;
 use crate::etcd::TlsFiles;
 use crate::go_load::{self, PROGRAM};
+use crate::members::Members;
 use crate::results::Store;
-use crate::scenarios::Members;
 use crate::target::Endpoints;
 use anyhow::{Context, bail, ensure};
 use serde::de::DeserializeOwned;
+use std::net::SocketAddr;
 use std::process::Stdio;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout};
 
 /// The settings that the processes of one trial share.
 pub(super) struct Cast {
-    /// The leader is first, because a neighbour that overloads a single node chooses the first port.
-    ports: Vec<u16>,
+    /// The leader is first, because a neighbour that overloads a single node chooses the first address.
+    addresses: Vec<SocketAddr>,
     tls: Option<TlsFiles>,
     store: Store,
     seconds: u64,
@@ -31,8 +32,8 @@ pub(super) struct Role {
 
 impl Cast {
     pub(super) async fn new(members: &impl Members, store: Store, seconds: u64) -> anyhow::Result<Cast> {
-        let (ports, tls) = members.etcd_endpoints();
-        Ok(Cast { ports: Endpoints::All.choose(ports, members.leader().await?), tls, store, seconds })
+        let addresses = Endpoints::All.choose(members.addresses(), members.leader().await?);
+        Ok(Cast { addresses, tls: members.tls(), store, seconds })
     }
 
     /// Starts a victim, and returns when it holds its lock and sends requests. Its next stage is the
@@ -49,7 +50,7 @@ impl Cast {
     }
 
     async fn start(&self, arguments: &[String]) -> anyhow::Result<Role> {
-        let mut command = go_load::command(&self.ports, self.tls.clone())?;
+        let mut command = go_load::command(&self.addresses, self.tls.clone())?;
         command.args(arguments).stdin(Stdio::piped()).stderr(Stdio::piped());
         let mut process = command.spawn().with_context(|| format!("cannot start {PROGRAM}"))?;
         let lines = BufReader::new(process.stdout.take().expect("stdout is piped")).lines();
