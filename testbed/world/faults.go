@@ -93,7 +93,7 @@ func (w *world) start(fault bed.Fault) (active, error) {
 	case fault.MemoryMiB != 0:
 		return m.limitMemory(w.name, fault.MemoryMiB)
 	case fault.Clock != 0:
-		return m.shiftClock(fault.Clock), nil
+		return m.shiftClock(fault.Clock)
 	}
 	return active{}, errors.New("the message names no fault")
 }

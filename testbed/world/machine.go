@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"os"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -66,27 +65,4 @@ func isIn(process *os.Process, states string) bool {
 		return strings.Contains(states, "X")
 	}
 	return strings.IndexByte(states, stat[strings.LastIndexByte(string(stat), ')')+2]) >= 0
-}
-
-// shiftClock counts the programs that have really loaded libfaketime, because the dynamic linker only
-// warns about a missing library.
-func (m *machine) shiftClock(offset time.Duration) active {
-	var shifted atomic.Int64
-	remove := m.startHooks.add(new(startHook(func(process *os.Process) ([]string, error) {
-		go func() {
-			for deadline := time.Now().Add(signalDeadline); time.Now().Before(deadline); time.Sleep(pollInterval) {
-				maps, err := os.ReadFile(fmt.Sprintf("/proc/%d/maps", process.Pid))
-				if err != nil {
-					return
-				}
-				if strings.Contains(string(maps), "libfaketime") {
-					shifted.Add(1)
-					return
-				}
-			}
-		}()
-		return []string{"LD_PRELOAD=/usr/$LIB/faketime/libfaketimeMT.so.1", "DONT_FAKE_MONOTONIC=1",
-			fmt.Sprintf("FAKETIME=%+f", offset.Seconds())}, nil
-	})))
-	return active{effect: shifted.Load, end: func() error { remove(); return nil }}
 }
