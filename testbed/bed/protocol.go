@@ -45,6 +45,8 @@ type Link struct {
 	Protocol string `json:"protocol,omitzero"`
 	// Port selects the packets to this port of a machine in To.
 	Port uint16 `json:"port,omitzero"`
+	// ExceptFromPort exempts the packets from this port of a machine in From.
+	ExceptFromPort uint16 `json:"except_from_port,omitzero"`
 
 	Delay time.Duration `json:"delay_ns,omitzero"`
 	// BitsPerSecond limits the rate at which each machine sends.

@@ -125,7 +125,8 @@ func (l *linkFault) matches(f flow) bool {
 		return slices.Contains(machines, m) || len(machines) == 0 && m <= machinesMax
 	}
 	return includes(l.From, f.from) && includes(l.To, f.to) &&
-		(l.Protocol == "" || protocols[l.Protocol] == f.protocol) && (l.Port == 0 || l.Port == f.toPort)
+		(l.Protocol == "" || protocols[l.Protocol] == f.protocol) && (l.Port == 0 || l.Port == f.toPort) &&
+		(l.ExceptFromPort == 0 || l.ExceptFromPort != f.fromPort)
 }
 
 func (l *linkFault) apply(f flow, bytes int, now time.Time) (delay time.Duration, arrives bool) {
