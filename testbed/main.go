@@ -16,7 +16,9 @@ import (
 )
 
 const usage = `usage: testbed run [OPTION…] COMMAND…   creates the machines, and runs COMMAND on the client's machine
-       testbed exec MACHINE COMMAND…    within "run", becomes COMMAND on the machine with that number`
+       testbed exec MACHINE COMMAND…    within "run", becomes COMMAND on the machine with that number
+       testbed guest MACHINE -dir DIRECTORY [OPTION…] COMMAND…
+                                        like "exec", but boots a kernel for COMMAND in QEMU`
 
 func main() {
 	err := dispatch(os.Args[1:])
@@ -33,14 +35,30 @@ func dispatch(arguments []string) error {
 	switch {
 	case len(arguments) > 1 && arguments[0] == "run":
 		return run(arguments[1:])
-	case len(arguments) > 2 && arguments[0] == "exec":
+	case len(arguments) > 2 && (arguments[0] == "exec" || arguments[0] == "guest"):
 		number, err := strconv.Atoi(arguments[1])
 		if err != nil {
 			return fmt.Errorf("%q is not the number of a machine\n%s", arguments[1], usage)
 		}
+		if arguments[0] == "guest" {
+			return guest(bed.Machine(number), arguments[2:])
+		}
 		return world.Exec(bed.Machine(number), arguments[2:])
 	}
 	return errors.New(usage)
+}
+
+func guest(m bed.Machine, arguments []string) error {
+	guest := world.Guest{Machine: m}
+	flags := flag.NewFlagSet("testbed guest", flag.ExitOnError)
+	flags.StringVar(&guest.Dir, "dir", "", "the directory that the first boot copies to the guest's disk, where it has the same path")
+	flags.StringVar(&guest.MountOptions, "mount-options", "defaults", "the options of ext4 on that disk")
+	flags.UintVar(&guest.MemoryMiB, "memory-mib", 1024, "the memory of the guest")
+	flags.UintVar(&guest.LimitMiB, "limit-mib", 0, "the memory limit of COMMAND under cgroup v2; TCP port 7000 reports the cgroup's counters")
+	if err := flags.Parse(arguments); err != nil || flags.NArg() == 0 || guest.Dir == "" {
+		return errors.New(usage)
+	}
+	return guest.Exec(flags.Args())
 }
 
 func run(arguments []string) error {
