@@ -22,7 +22,7 @@ class Deployment:
         certificates.create_for_etcd(hosts)
         self.shell.run(manual.DEPLOYMENT.block("raftkv init"))
         self.machines = [
-            machines.Machine(f"n{number}", address, [etcd.PROGRAM])
+            machines.Machine(f"n{number}", address, f"n{number}-disk", [etcd.PROGRAM])
             for number, address in enumerate(machines.ADDRESSES, start=1)
         ]
         for machine, host in zip(self.machines, hosts):

@@ -1,10 +1,11 @@
-"""Debian machines that boot under systemd-nspawn, and that are reached over SSH."""
+"""Debian machines that boot under systemd-nspawn in the test bed, and that are reached over SSH."""
 
 import os
 import platform
 import uuid
 from pathlib import Path
 
+import bed
 from processes import DEADLINE_SECONDS, Process, attempt, eventually, output_of, run
 
 SYSTEM = (
@@ -32,12 +33,7 @@ def remove_control_groups(folder):
 
 
 def prepare_host():
-    """Creates the network, the host names and the SSH key of the administrator's machine."""
-    # A private /run keeps systemd-nspawn from contacting the host's services.
-    run("mount", "-t", "tmpfs", "tmpfs", "/run")
-    run("ip", "link", "add", "bridge", "type", "bridge")
-    run("ip", "address", "add", "10.0.0.254/24", "dev", "bridge")
-    run("ip", "link", "set", "bridge", "up")
+    """Creates the host names and the SSH key of the administrator's machine."""
     hosts = zip(["127.0.0.1", *ADDRESSES], ["localhost", *HOST_NAMES])
     Path("hosts").write_text("".join(f"{address} {name}\n" for address, name in hosts))
     run("mount", "--bind", "hosts", "/etc/hosts")
@@ -52,11 +48,10 @@ def prepare_host():
 
 
 class Machine:
-    def __init__(self, name, address, programs=()):
-        """`programs` appear in the machine's /usr/bin."""
+    def __init__(self, name, address, disk, programs=()):
+        """The directory `disk` keeps the machine's files, and `programs` appear in its /usr/bin."""
         self.name, self.address, self.programs = name, address, programs
-        disk = Path(f"{name}-disk").resolve()
-        self.root, changes, work = (disk / it for it in ["root", "changes", "work"])
+        self.root, changes, work = (Path(disk, it).resolve() for it in ["root", "changes", "work"])
         for folder in [self.root, changes, work]:
             folder.mkdir(parents=True)
         layers = f"lowerdir={SYSTEM},upperdir={changes},workdir={work}"
@@ -65,7 +60,6 @@ class Machine:
         self.write("etc/machine-id", uuid.uuid4().hex)
         self.copy("hosts", "etc/hosts")
         self.copy(".ssh/key.pub", "root/.ssh/authorized_keys")
-        run("systemctl", f"--root={self.root}", "enable", "systemd-networkd")
         self.boot()
 
     def path(self, path):
@@ -80,15 +74,14 @@ class Machine:
         self.write(path, Path(source).read_text())
 
     def boot(self):
-        network = f"[Match]\nName=host0\n[Network]\nAddress={self.address}/24\n"
-        self.write("etc/systemd/network/10-host0.network", network)
         # systemd expects to own the control group in which it starts.
         groups = [it / Path.cwd().name / uuid.uuid4().hex for it in find_control_groups()]
         enter = "".join(f"mkdir -p '{it}'; echo 0 >'{it}/cgroup.procs'; " for it in groups)
         self.process = Process(
             self.name,
             *["sh", "-ec", f'{enter}exec systemd-nspawn "$@"', "sh", "--boot", "--console=pipe"],
-            *[f"--directory={self.root}", f"--machine={self.name}", "--network-bridge=bridge"],
+            *[f"--directory={self.root}", f"--machine={self.name}"],
+            f"--network-namespace-path={bed.network(self.address)}",
             *["--register=no", "--keep-unit", "--link-journal=no", "--resolv-conf=off"],
             *[f"--bind-ro={it}:/usr/bin/{it.name}" for it in self.programs],
         )

@@ -3,7 +3,7 @@
 usage: python3 run.py ecosystem|runbooks DIRECTORY_OF_THE_PROGRAMS [SCENARIO...]
 
 `ecosystem` migrates from etcd, and `runbooks` performs the procedures of the operations manual.
-Each scenario runs in its own directory and its own namespaces, from which no other machine can be
+Each scenario runs in its own directory and its own test bed, from which no other machine can be
 reached. All its processes exit with it. docs/testing.md describes the environment variables.
 """
 
@@ -11,13 +11,13 @@ import json
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
 import time
 from pathlib import Path
 
+import bed
 import pages
 import procedures
 import programs
@@ -41,7 +41,6 @@ SUITES = {
 }
 # The migrations measure pauses, so they run alone. The runbooks mostly wait.
 CONCURRENT_SCENARIOS = {"ecosystem": 1, "runbooks": 2}
-UNSHARE = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
 
 
 def main(suite, directory, *names):
@@ -80,7 +79,7 @@ def run_all(suite, scenarios, packages):
     try:
         while scenarios or running:
             while scenarios and len(running) < CONCURRENT_SCENARIOS[suite]:
-                running.append(Isolated(suite, scenarios.pop(0), packages))
+                running.append(Scenario(suite, scenarios.pop(0), packages))
             os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)
             for finished in [it for it in running if it.child.poll() is not None]:
                 running.remove(finished)
@@ -96,8 +95,8 @@ def report(name, has_passed, note=""):
     return has_passed
 
 
-class Isolated:
-    """A scenario that runs in new namespaces."""
+class Scenario:
+    """A scenario that runs in a new test bed."""
 
     def __init__(self, suite, scenario, packages):
         self.suite, self.scenario, self.started = suite, scenario, time.monotonic()
@@ -109,11 +108,11 @@ class Isolated:
         (self.folder / "bin").mkdir()
         for program in [*(packages / "usr/bin").iterdir(), TOOLS / "etcd/etcdctl"]:
             (self.folder / "bin" / program.name).symlink_to(program)
-        command = [*UNSHARE, sys.executable, "-B", Path(__file__).resolve(), "--inside", suite]
+        command = [*bed.RUN, sys.executable, "-B", Path(__file__).resolve(), "--inside", suite]
         self.child = subprocess.Popen([*command, *scenario], cwd=self.folder)
 
     def stop(self):
-        self.child.kill()
+        self.child.terminate()
         self.child.wait()
         remove_control_groups(self.folder)
 
@@ -132,14 +131,11 @@ class Isolated:
 
 def inside(suite, name, *arguments):
     # The manual's addresses may belong to somebody else outside.
-    if os.getpid() != 1 or any(
-        it.startswith(("en", "eth", "wl")) for _, it in socket.if_nameindex()
-    ):
-        sys.exit("a scenario must run in its own namespaces")
+    if not bed.DIRECTORY.exists():
+        sys.exit("a scenario must run in the test bed")
     path = f"{Path.cwd()}/bin:{os.environ['PATH']}:/usr/sbin"
     os.environ.clear()
     os.environ.update(PATH=path, HOME=str(Path.cwd()), LANG="C.UTF-8")
-    run("ip", "link", "set", "lo", "up")
     SUITES[suite][name](*arguments)
     Path("taken.json").write_text(json.dumps(sorted(pages.taken)))
 

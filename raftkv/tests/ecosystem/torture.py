@@ -11,6 +11,7 @@ import subprocess
 import time
 from pathlib import Path
 
+import bed
 import certificates
 import etcd
 import manual
@@ -52,13 +53,11 @@ def one_round(seed):
 
 
 class Stores:
-    """Both clusters as plain processes, at the manual's addresses on the loopback interface."""
+    """Both clusters as plain processes, on the machines of the test bed."""
 
     def __init__(self, etcd_program):
         self.etcd_program, self.etcd, self.raftkv = etcd_program, {}, {}
         self.shell = manual.Shell(ADDRESSES)
-        for address in ADDRESSES:
-            run("ip", "address", "add", address, "dev", "lo")
         certificates.create_for_etcd(ADDRESSES)
         run("sh", "-c", manual.DEPLOYMENT.block("raftkv init"))
         self.start_raftkv()
@@ -73,17 +72,13 @@ class Stores:
                 flags = etcd.client_flags(address, address, ".") + etcd.peer_flags(address)
                 name = f"etcd-{address}"
                 flags += [f"--name=n{number}", f"--data-dir={name}", "--bcrypt-cost=4"]
-                self.etcd[address] = Process(name, self.etcd_program, *flags)
+                self.etcd[address] = Process(name, *bed.on(address), self.etcd_program, *flags)
 
     def start_raftkv(self):
         for number, address in enumerate(ADDRESSES, start=1):
             name = f"n{number}"
             if name not in self.raftkv or not self.raftkv[name].is_running():
                 settings = {
-                    "NODE_LISTEN_CLIENT": f"{address}:7420",
-                    "NODE_LISTEN_API": f"{address}:7420",
-                    "NODE_LISTEN_PEER": f"{address}:7421",
-                    "NODE_LISTEN_HTTP": f"127.0.0.{number}:7422",
                     "TLS_API_CERT": Path("server.crt").resolve(),
                     "TLS_API_KEY": Path("server.key").resolve(),
                     "TLS_API_CLIENT_CA": Path("ca.crt").resolve(),
@@ -91,7 +86,7 @@ class Stores:
                 }
                 variables = [f"RAFTKV_{key}={value}" for key, value in settings.items()]
                 self.raftkv[name] = Process(
-                    name, "env", *variables, "raftkv", "start", f"--dir=out/{name}"
+                    name, *bed.on(address), "env", *variables, "raftkv", "start", f"--dir=out/{name}"
                 )
         eventually(
             "raftkv's nodes", lambda: len([it for it in self.nodes() if it.get("role")]) == 3

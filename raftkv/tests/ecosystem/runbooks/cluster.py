@@ -6,9 +6,10 @@ import os
 import re
 from pathlib import Path
 
+import bed
 import machines
 from load import Writer
-from processes import eventually, run
+from processes import eventually
 from shell import Shell
 
 CONFIGURATION = "/etc/raftkv/raftkv.toml"
@@ -24,10 +25,8 @@ class Cluster:
         os.environ["RAFTKV_TIMEOUT"] = "20s"
         self.shell, self.machines = Shell(), []
         for number in range(1, count + 1):
-            # A small disk for each machine can be filled, and does not slow down the other disks.
-            Path(f"n{number}-disk").mkdir()
-            run("mount", "-t", "tmpfs", "-o", "size=2g", "tmpfs", f"n{number}-disk")
-            self.machines.append(machines.Machine(f"n{number}", f"10.0.0.{number}"))
+            address = f"10.0.0.{number}"
+            self.machines.append(machines.Machine(f"n{number}", address, bed.disk(address)))
         for machine in self.machines:
             machine.wait_until_booted()
 
