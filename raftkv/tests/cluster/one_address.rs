@@ -1,9 +1,10 @@
 //! Tests clients that reach a cluster through one address: a TCP tunnel, or a load balancer.
 
-use crate::common::faults::Isolated;
+use crate::common::bed::{Bed, CLIENT, CLIENT_PORT, Fault, Machine};
 use crate::common::{Cluster, DEADLINE, stderr};
 use client::{Client, Range, Watch};
-use std::net::SocketAddr;
+use serde_json::json;
+use std::net::{Ipv4Addr, SocketAddr};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, JoinSet};
@@ -18,7 +19,11 @@ struct Balancer {
 
 impl Balancer {
     async fn start(targets: Vec<SocketAddr>) -> Balancer {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        Balancer::start_at(Ipv4Addr::LOCALHOST, targets).await
+    }
+
+    async fn start_at(host: Ipv4Addr, targets: Vec<SocketAddr>) -> Balancer {
+        let listener = TcpListener::bind((host, 0)).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let task = tokio::spawn(async move {
             let mut connections = JoinSet::new();
@@ -128,33 +133,28 @@ async fn a_command_keeps_its_tunnel_open_until_the_node_has_closed_it() {
     assert!(command.await.unwrap().unwrap().status.success());
 }
 
-/// Starts three nodes whose own addresses are unreachable for the group of [`as_outsider`].
-async fn hidden_cluster(network: &Isolated) -> Cluster {
-    let cluster = Cluster::start(3).await;
-    let ports: Vec<String> = api_addresses(&cluster).iter().map(|address| address.port().to_string()).collect();
-    network.drop_packets(
-        "output",
-        &format!("meta skgid {OUTSIDERS} ct status & dnat == 0 th dport {{ {} }}", ports.join(", ")),
-    );
-    cluster
+const OUTSIDER: Machine = Machine(4);
+
+/// Leaves the outsider only the balancers, which run on the test's own machine.
+fn hide_nodes() -> Fault {
+    Fault::link(&json!({"from": [OUTSIDER], "loss": 1}))
 }
 
-const OUTSIDERS: u32 = 4242;
-
 fn as_outsider(cluster: &Cluster, endpoint: &str, line: &str) -> std::process::Output {
-    use std::os::unix::process::CommandExt;
-    let mut command = cluster.cli_at(endpoint);
-    command.gid(OUTSIDERS).current_dir(cluster.folder.path()).args(["--timeout", "30s"]).args(line.split(' '));
+    let mut command = cluster.cli_on(OUTSIDER, endpoint);
+    command.current_dir(cluster.folder.path()).args(["--timeout", "30s"]).args(line.split(' '));
     command.env("RAFTKV_CONTEXTS", cluster.folder.path().join("contexts.toml")).output().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs network: make test-all"]
+#[ignore = "needs testbed: make test-all"]
 async fn login_and_doctor_work_through_a_tunnel_to_a_follower() {
-    let Some(network) = Isolated::enter() else { return };
-    let mut cluster = hidden_cluster(&network).await;
+    let Some(bed) = Bed::enter_with(&["-machines=4"]) else { return };
+    let mut cluster = bed.start(3).await;
+    let _hidden = hide_nodes();
     let follower = api_addresses(&cluster)[(cluster.agreed_leader().await + 1) % 3];
-    let (first, second) = (Balancer::start(vec![follower]).await, Balancer::start(vec![follower]).await);
+    let first = Balancer::start_at(CLIENT.address(), vec![follower]).await;
+    let second = Balancer::start_at(CLIENT.address(), vec![follower]).await;
     let run = |endpoint: &str, line: &str| {
         let output = as_outsider(&cluster, endpoint, line);
         assert!(output.status.success(), "{line}: {}", stderr(&output));
@@ -176,22 +176,29 @@ async fn login_and_doctor_work_through_a_tunnel_to_a_follower() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs network: make test-all"]
+#[ignore = "needs testbed: make test-all"]
 async fn every_command_works_behind_a_balancer_for_tcp_or_udp() {
-    let Some(network) = Isolated::enter() else { return };
-    let mut cluster = hidden_cluster(&network).await;
-    let tcp = Balancer::start(api_addresses(&cluster)).await;
+    let Some(bed) = Bed::enter_with(&["-machines=4"]) else { return };
+    let mut cluster = bed.start(3).await;
+    let _hidden = hide_nodes();
+    let tcp = Balancer::start_at(CLIENT.address(), api_addresses(&cluster)).await;
     // The kernel balances UDP.
-    let targets: Vec<String> =
-        api_addresses(&cluster).iter().zip(0..).map(|(address, turn)| format!("{turn} : {}", address.port())).collect();
-    let rule = format!("udp dport 7000 redirect to : numgen inc mod 3 map {{ {} }}", targets.join(", "));
-    network.run(&format!("nft 'table ip balancer {{ chain out {{ type nat hook output priority -100; {rule}; }}; }}'"));
+    CLIENT.run(
+        "echo 1 >/proc/sys/net/ipv4/ip_forward
+        nft 'table ip balancer {
+            chain in {
+                type nat hook prerouting priority -100
+                udp dport 7000 dnat to numgen inc mod 3 map { 0 : 10.0.0.1, 1 : 10.0.0.2, 2 : 10.0.0.3 } : 7420
+            }
+            chain out { type nat hook postrouting priority 100; ct status dnat masquerade; }
+        }'",
+    );
     let run = |cluster: &Cluster, endpoint: &str, line: &str| {
         let output = as_outsider(cluster, endpoint, line);
         assert!(output.status.success(), "{endpoint} {line}: {}", stderr(&output));
         stderr(&output)
     };
-    for (endpoint, key) in [(tcp.address.as_str(), "tcp"), ("127.0.0.1:7000", "udp")] {
+    for (endpoint, key) in [(tcp.address.as_str(), "tcp"), ("10.0.0.254:7000", "udp")] {
         let logs: String = (0..6).map(|_| run(&cluster, endpoint, &format!("put {key} value -v"))).collect();
         assert!(logs.contains("path=\"relay\"") && logs.contains(&format!("path=\"{key}\"")), "{logs}");
         assert_eq!(cluster.client().get(key).await.unwrap().kv.unwrap().version, 6);
@@ -210,13 +217,12 @@ async fn every_command_works_behind_a_balancer_for_tcp_or_udp() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs network: make test-all"]
+#[ignore = "needs testbed: make test-all"]
 async fn writes_over_tcp_are_applied_exactly_once_while_nodes_fail() {
-    let Some(network) = Isolated::enter() else { return };
-    let mut cluster = Cluster::start(3).await;
+    let Some(bed) = Bed::enter() else { return };
+    let mut cluster = bed.start(3).await;
     let balancer = Balancer::start(api_addresses(&cluster)).await;
-    let ports: Vec<String> = api_addresses(&cluster).iter().map(|address| address.port().to_string()).collect();
-    network.drop_packets("input", &format!("udp dport {{ {} }}", ports.join(", ")));
+    let _blocked = Fault::link(&json!({"from": [CLIENT], "protocol": "udp", "port": CLIENT_PORT, "loss": 1}));
     let client = Client::builder().endpoints([&balancer.address]).credentials(cluster.credentials());
     let client = client.timeout(DEADLINE).build().unwrap();
     for round in 0..4 {

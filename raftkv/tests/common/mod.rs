@@ -2,8 +2,8 @@
 
 #![allow(unreachable_pub, reason = "all tests share this module")]
 
+pub mod bed;
 mod cargo;
-pub mod faults;
 pub mod help;
 pub mod https;
 pub mod load;
@@ -13,11 +13,13 @@ pub mod shell;
 
 pub use programs::{RAFTKV, cli_binary, tool, with_mount};
 
+use bed::Machine;
 use raftkv::config::{Configuration, FILE_NAME};
 use raftkv::http::fetch_status;
 use raftkv::internal::launch;
 use raftkv::status::NodeStatus;
 use std::fs;
+use std::net::SocketAddr;
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
@@ -51,13 +53,15 @@ pub struct TestNode {
     pub folder: PathBuf,
     pub config: Configuration,
     pub child: Option<Child>,
+    /// The machine of the test bed, unless the node runs on loopback.
+    pub machine: Option<Machine>,
 }
 
 impl TestNode {
     /// Takes over the directory of a node that is not running.
     pub fn at(name: &str, folder: PathBuf) -> TestNode {
         let config = Configuration::load(&folder.join(FILE_NAME)).unwrap();
-        let mut node = TestNode { name: name.to_owned(), folder, config, child: None };
+        let mut node = TestNode { name: name.to_owned(), folder, config, child: None, machine: None };
         // A new node fills two segments with zeros. With the default size, that would be most of
         // the suite's disk traffic. Release builds keep the default, because they are measured.
         if cfg!(debug_assertions) {
@@ -81,7 +85,7 @@ impl TestNode {
     }
 
     pub fn start(&mut self) {
-        self.start_with(Command::new(RAFTKV));
+        self.start_with(self.machine.map_or_else(|| Command::new(RAFTKV), |machine| machine.command(RAFTKV)));
     }
 
     /// Starts the node with a command that accepts the server's arguments.
@@ -162,7 +166,16 @@ impl TestNode {
     }
 
     pub async fn status(&self) -> Option<NodeStatus> {
-        fetch_status(self.config.node.listen_http.unwrap()).await
+        fetch_status(self.status_page()).await
+    }
+
+    fn status_page(&self) -> SocketAddr {
+        let page = self.config.node.listen_http.unwrap();
+        self.machine.map_or(page, |machine| (machine.address(), page.port()).into())
+    }
+
+    pub fn machine(&self) -> Machine {
+        self.machine.expect("the test bed has provisioned the node")
     }
 
     pub fn client_address(&self) -> &str {
@@ -263,7 +276,7 @@ impl Cluster {
 
     async fn leader_now(&self) -> Option<usize> {
         let running: Vec<usize> = (0..self.nodes.len()).filter(|node| self.nodes[*node].child.is_some()).collect();
-        let pages: Vec<_> = running.iter().map(|node| self.nodes[*node].config.node.listen_http.unwrap()).collect();
+        let pages: Vec<_> = running.iter().map(|node| self.nodes[*node].status_page()).collect();
         launch::agreed_leader(&pages).await.map(|leader| running[leader])
     }
 
@@ -313,8 +326,16 @@ impl Cluster {
     /// Returns a `raftkv-cli` command with the admin's certificate and these endpoints. Add the
     /// arguments.
     pub fn cli_at(&self, endpoints: &str) -> Command {
+        self.as_admin(Command::new(cli_binary()), endpoints)
+    }
+
+    /// Like [`cli_at`](Self::cli_at), on a machine of the test bed.
+    pub fn cli_on(&self, machine: Machine, endpoints: &str) -> Command {
+        self.as_admin(machine.command(cli_binary()), endpoints)
+    }
+
+    fn as_admin(&self, mut command: Command, endpoints: &str) -> Command {
         let admin = self.out().join("admin");
-        let mut command = Command::new(cli_binary());
         command
             .env("RAFTKV_ENDPOINTS", endpoints)
             .env("RAFTKV_CA", admin.join("ca.crt"))

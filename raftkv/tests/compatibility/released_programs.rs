@@ -60,6 +60,7 @@ async fn upgrade(commit: &str, old_format: u32) {
             config: Configuration::load(&folder.join(FILE_NAME)).unwrap(),
             folder,
             child: None,
+            machine: None,
         };
         node.start_with(Command::new(&old));
         cluster.nodes.push(node);

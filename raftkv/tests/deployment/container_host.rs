@@ -1,22 +1,22 @@
 //! Tests the address that `raftkv run` advertises in a container, whose host name is its ID.
 
+use crate::common::bed::{Bed, Machine};
 use crate::common::{RAFTKV, cli_binary, eventually, stderr};
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::{Child, Command, Output};
 use transport::{Certificate, Holder};
 
-const ADDRESS: &str = "10.88.0.2";
+const MACHINE: Machine = Machine(1);
+const ADDRESS: &str = "10.0.0.1";
 /// Sets up what a container runtime provides. Its arguments are the host name, the address, the volume and a command.
 const RUNTIME: &str = r#"echo "$0" >/proc/sys/kernel/hostname
-    ip link set lo up
-    ip address add "$1/32" dev lo
     printf '127.0.0.1 localhost\n%s %s name\n' "$1" "$0" >"$2/hosts"
     mount --bind "$2/hosts" /etc/hosts
     shift 2
     exec "$@""#;
 
-/// `raftkv run` in namespaces of its own. Dropping it kills the node.
+/// `raftkv run` with a host name of its own. Dropping it kills the node.
 struct Container<'v> {
     volume: &'v Path,
     child: Child,
@@ -24,8 +24,8 @@ struct Container<'v> {
 
 impl<'v> Container<'v> {
     async fn start(volume: &'v Path, host_name: &str, options: &[&str]) -> Container<'v> {
-        let mut command = Command::new("unshare");
-        command.args(["--net", "--uts", "--mount", "sh", "-ec", RUNTIME, host_name, ADDRESS]).arg(volume);
+        let mut command = MACHINE.command("unshare");
+        command.args(["--uts", "--mount", "sh", "-ec", RUNTIME, host_name, ADDRESS]).arg(volume);
         command.args([RAFTKV, "run", "--dir"]).arg(volume.join("data")).args(options);
         command.env("container", "oci").env("RAFTKV_STORAGE_LOG_SEGMENT_MIB", "4");
         let log = volume.join("log");
@@ -69,8 +69,9 @@ impl Drop for Container<'_> {
 }
 
 #[tokio::test]
-#[ignore = "needs network, mount: make test-all"]
+#[ignore = "needs testbed: make test-all"]
 async fn a_container_whose_id_is_not_a_dns_name_advertises_its_address() {
+    let Some(_bed) = Bed::enter() else { return };
     for id in ["123456789012", "000000001234"] {
         let volume = tempfile::tempdir().unwrap();
         Container::start(volume.path(), id, &[]).await.assert_advertises(ADDRESS);
@@ -78,8 +79,9 @@ async fn a_container_whose_id_is_not_a_dns_name_advertises_its_address() {
 }
 
 #[tokio::test]
-#[ignore = "needs network, mount: make test-all"]
+#[ignore = "needs testbed: make test-all"]
 async fn a_container_that_is_created_again_advertises_its_new_host() {
+    let Some(_bed) = Bed::enter() else { return };
     let volume = tempfile::tempdir().unwrap();
     let volume = volume.path();
     Container::start(volume, "00000000000a", &[]).await.cli("put kept value");
@@ -103,8 +105,9 @@ async fn a_container_that_is_created_again_advertises_its_new_host() {
 }
 
 #[tokio::test]
-#[ignore = "needs network, mount: make test-all"]
+#[ignore = "needs testbed: make test-all"]
 async fn an_address_that_the_operator_has_chosen_stays() {
+    let Some(_bed) = Bed::enter() else { return };
     let volume = tempfile::tempdir().unwrap();
     drop(Container::start(volume.path(), "00000000000a", &["--node", &format!("n1={ADDRESS}")]).await);
     Container::start(volume.path(), "00000000000b", &[]).await.assert_advertises(ADDRESS);

@@ -3,7 +3,7 @@
 //!
 //! `scripts/setup prometheus` downloads Prometheus.
 
-use crate::common::faults::Injection;
+use crate::common::bed::{Bed, LOG_THREADS};
 use crate::common::https::{http2, url};
 use crate::common::prometheus::{Prometheus, RULES, path, read};
 use crate::common::{Cluster, RAFTKV, TestNode, eventually, stderr, tool};
@@ -13,6 +13,8 @@ use futures_util::future::join_all;
 use protocol::internal::formats::unix_milliseconds;
 use raft::Membership;
 use raftkv::config::FILE_NAME;
+use rustix::io::Errno;
+use serde_json::json;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -41,9 +43,11 @@ async fn alerts_and_dashboard_find_their_metrics() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs prometheus, strace, mount: make test-all"]
+#[ignore = "needs prometheus, testbed: make test-all"]
 async fn each_alert_fires_in_its_trouble() {
-    let mut cluster = Cluster::provision(3);
+    // Disks of this size are nearly full from the start.
+    let Some(bed) = Bed::enter_with(&["-disk-mib=900", "-calls=sync,open"]) else { return };
+    let mut cluster = bed.provision(3);
     for node in &cluster.nodes {
         let path = node.folder.join(FILE_NAME);
         let text = fs::read_to_string(&path).unwrap().replacen("[cluster]\n", "[cluster]\nquota_mib = 128\n", 1);
@@ -51,11 +55,9 @@ async fn each_alert_fires_in_its_trouble() {
         let text = text.replace("log_retained_mib = 512", "log_retained_mib = 128");
         fs::write(path, text).unwrap();
     }
-    let (small, others) = cluster.nodes.split_first_mut().unwrap();
-    fs::write(others[0].data().join("last-backup"), "1000000000\n").unwrap();
-    others.iter_mut().for_each(TestNode::start);
-    issue_for_weeks(small, &cluster.folder.path().join("out/ca"));
-    small.start_on_volume(900);
+    fs::write(cluster.nodes[1].data().join("last-backup"), "1000000000\n").unwrap();
+    issue_for_weeks(&cluster.nodes[0], &cluster.path("out/ca"));
+    cluster.nodes.iter_mut().for_each(TestNode::start);
     cluster.agreed_leader().await;
     let prometheus = Prometheus::start(&cluster);
     // `health::resources` fills a disk.
@@ -74,7 +76,7 @@ async fn each_alert_fires_in_its_trouble() {
     let events = || hyper::Request::get(url(&cluster.nodes[0], "/raft/events")).body(Body::empty()).unwrap();
     let streams = join_all((0..256).map(|_| connection.send_request(events()))).await;
     sees("RaftkvNearLimit").await;
-    eventually("the holder", async || prometheus.alerts().filter(|text| text.contains("is admin at 127."))).await;
+    eventually("the holder", async || prometheus.alerts().filter(|text| text.contains("is admin at 10.0.0.254"))).await;
     drop((streams, connection));
     for _ in 0..8 {
         let transfer = cluster.cli(&["leader", "transfer"]);
@@ -83,27 +85,27 @@ async fn each_alert_fires_in_its_trouble() {
     sees("RaftkvLeaderChangesOften").await;
 
     // Do this before the load starts, because a node that is far behind receives a snapshot, which
-    // replaces the changed state. The first node is not stopped, because its data disappears with
-    // its small disk.
-    let follower = if cluster.agreed_leader().await == 1 { 2 } else { 1 };
+    // replaces the changed state.
+    let follower = (cluster.agreed_leader().await + 1) % 3;
     cluster.settled().await;
     cluster.nodes[follower].stop();
     change_state(&cluster.nodes[follower]);
     cluster.nodes[follower].start();
     sees("RaftkvStatesDiffer").await;
     assert_eq!(cluster.nodes[follower].wait().code(), Some(9));
-    let repair = Command::new(RAFTKV).args(["repair", "--dir"]).arg(&cluster.nodes[follower].folder).output().unwrap();
+    let mut repair = cluster.nodes[follower].machine().command(RAFTKV);
+    let repair = repair.args(["repair", "--dir"]).arg(&cluster.nodes[follower].folder).output().unwrap();
     assert!(repair.status.success(), "{}", stderr(&repair));
     cluster.nodes[follower].start();
     eventually("its vote", async || cluster.nodes[follower].status().await.filter(|it| it.standing == "voter")).await;
 
     // The disks of all nodes are slow.
-    let slow = "fdatasync:delay_enter=600000";
-    let injections = cluster.nodes.iter().map(|node| Injection::start(node, Injection::LOG, slow)).collect::<Vec<_>>();
+    let slow = Duration::from_millis(600);
+    let faults = cluster.nodes.iter().map(|node| node.machine().slow_down_log(slow)).collect::<Vec<_>>();
     let load = Load::start(&cluster, 1, 1);
     sees("RaftkvSlowLogWrites").await;
     sees("RaftkvSlowCommits").await;
-    drop((load, injections));
+    drop((load, faults));
 
     // No node hears from the leader, so its state becomes too stale for reads. Writes would count
     // only if they arrived before it steps down.
@@ -120,7 +122,7 @@ async fn each_alert_fires_in_its_trouble() {
     // One disk stalls. With more clients, each log entry would contain many writes.
     let leader = cluster.agreed_leader().await;
     let follower = (leader + 1) % 3;
-    let injection = Injection::start(&cluster.nodes[follower], Injection::LOG, "fdatasync:delay_enter=1000000000");
+    let fault = cluster.nodes[follower].machine().hang_syncs(LOG_THREADS);
     let load = Load::start(&cluster, 8, 1);
     let commit = async || cluster.nodes[leader].status().await.map_or(0, |status| status.commit);
     // The alert needs 10,000 entries. Each step has its own deadline, so a slow machine gets there too.
@@ -129,16 +131,17 @@ async fn each_alert_fires_in_its_trouble() {
         eventually("more entries", async || (commit().await > first + entries).then_some(())).await;
     }
     sees("RaftkvMemberLagging").await;
-    drop((load, injection));
+    drop((load, fault));
 
     // RocksDB has no disk space for one compaction, and the state grows to its quota. The node would
     // stop after a failed write to the manifest, and can stop if compactions keep failing. The
     // first three calls of `openat` fail, because a compaction opens the directory before and after
     // it creates its file, and ignores errors from those two calls.
-    let injection = Injection::start(&cluster.nodes[follower], &["rocksdb:low"], "openat:error=ENOSPC:when=1..3");
+    let no_space = json!({"call": "open", "thread": "^rocksdb:low$", "errno": Errno::NOSPC.raw_os_error(), "times": 3});
+    let fault = cluster.nodes[follower].machine().disk_fault(&no_space);
     let load = Load::start(&cluster, 4, 1 << 20);
     sees("RaftkvBackgroundErrors").await;
-    drop(injection);
+    drop(fault);
     sees("RaftkvQuotaNearlyFull").await;
     sees("RaftkvFull").await;
     sees("RaftkvClusterFailed").await;
@@ -170,7 +173,8 @@ async fn report_changes_stored(cluster: &Cluster, through: SystemTime) {
 fn issue_for_weeks(node: &TestNode, authority: &Path) {
     let [certificate, key] = ["ca.crt", "ca.key"].map(|file| fs::read_to_string(authority.join(file)).unwrap());
     let validity = Validity::lasting(Duration::from_secs(20 * 86_400));
-    let issued = Authority::load(&certificate, &key).unwrap().issue_https("127.0.0.1", validity).unwrap();
+    let host = node.machine().address().to_string();
+    let issued = Authority::load(&certificate, &key).unwrap().issue_https(&host, validity).unwrap();
     fs::write(node.folder.join("api.crt"), issued.certificate_pem).unwrap();
     fs::write(node.folder.join("api.key"), issued.key_pem).unwrap();
 }

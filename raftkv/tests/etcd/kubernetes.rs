@@ -71,7 +71,7 @@ impl ApiServer {
         let process = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap();
         let mut config = node.config.clone();
         config.node.listen_api = Some(([127, 0, 0, 1], port).into());
-        ApiServer { process, place: TestNode { name: "api".into(), folder, config, child: None } }
+        ApiServer { process, place: TestNode { name: "api".into(), folder, config, child: None, machine: None } }
     }
 
     fn request(&self, method: Method, path: &str, body: &Value) -> Request<Body> {

@@ -3,10 +3,10 @@
 mod disk;
 mod durability;
 mod failover;
+mod guest;
 mod log_output;
 mod lone_voter;
 mod open_files;
-mod power_loss;
 mod reinstalling;
 mod repair;
 mod unnoticed_losses;

@@ -1,7 +1,7 @@
 //! Tests losses of data that a start alone would not find: files that are deleted or replaced while
 //! their node runs, and a disk that is reverted to a snapshot.
 
-use crate::common::faults::Isolated;
+use crate::common::bed::Bed;
 use crate::common::shell::join_address;
 use crate::common::{Cluster, eventually, get_stale};
 
@@ -87,9 +87,9 @@ async fn a_leader_whose_files_are_deleted_is_repaired() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs mount, network: make test-all"]
+#[ignore = "needs testbed: make test-all"]
 async fn a_node_whose_directory_is_mounted_over_is_repaired() {
-    let Some(_machine) = Isolated::enter() else { return };
+    let Some(_bed) = Bed::enter() else { return };
     is_repaired_after(&["mount -t tmpfs -o size=512m tmpfs data", "umount --lazy data"], false).await;
 }
 

@@ -1,26 +1,25 @@
 //! A fresh credential works at every member.
 
 use super::{authorized, post};
+use crate::common::bed::Bed;
 use crate::common::https::request_as_nobody;
-use crate::common::{Cluster, RAFTKV, eventually};
+use crate::common::{Cluster, eventually};
 use client::AccessChange;
-use std::process::Command;
 
 /// Starts the nodes with clocks that are this many minutes fast.
-async fn start(cluster: &mut Cluster, offsets_minutes: [u32; 3]) {
+async fn start(cluster: &mut Cluster, offsets_minutes: [i64; 3]) {
+    let mut clocks = Vec::new();
     for (node, minutes) in cluster.nodes.iter_mut().zip(offsets_minutes) {
-        let mut command = Command::new(RAFTKV);
-        command.env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1").env("DONT_FAKE_MONOTONIC", "1");
-        command.env("FAKETIME", format!("+{minutes}m"));
-        node.start_with(command);
+        clocks.extend((minutes != 0).then(|| node.machine().shift_clock(minutes)));
+        node.start();
     }
     cluster.agreed_leader().await;
     cluster.until("raftkv-cli put k v --ttl 1h").await;
 }
 
 /// The last node is ten minutes ahead of the others, so they are slow by its clock.
-async fn cluster_with_a_password() -> Cluster {
-    let mut cluster = Cluster::provision(3);
+async fn cluster_with_a_password(bed: &Bed) -> Cluster {
+    let mut cluster = bed.provision(3);
     start(&mut cluster, [0, 0, 10]).await;
     cluster.until("raftkv-cli auth enable --become-root").await;
     let change = AccessChange::SetPassword { user: "admin".into(), password: Some("secret".into()) };
@@ -50,9 +49,10 @@ async fn statuses(cluster: &Cluster, token: &str) -> Vec<u16> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs faketime: make test-all"]
+#[ignore = "needs testbed: make test-all"]
 async fn a_fresh_login_works_at_a_member_whose_clock_is_fast_or_slow() {
-    let mut cluster = cluster_with_a_password().await;
+    let Some(bed) = Bed::enter() else { return };
+    let mut cluster = cluster_with_a_password(&bed).await;
     for leader in [1, 3] {
         cluster.until(&format!("raftkv-cli leader transfer {leader}")).await;
         cluster.agreed_leader().await;
@@ -64,9 +64,10 @@ async fn a_fresh_login_works_at_a_member_whose_clock_is_fast_or_slow() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs faketime: make test-all"]
+#[ignore = "needs testbed: make test-all"]
 async fn a_login_that_has_expired_on_all_clocks_works_nowhere() {
-    let mut cluster = cluster_with_a_password().await;
+    let Some(bed) = Bed::enter() else { return };
+    let mut cluster = cluster_with_a_password(&bed).await;
     let tokens = [log_in(&cluster, 0).await, log_in(&cluster, 2).await];
     cluster.nodes.iter_mut().for_each(|node| node.kill());
     // A token lasts five minutes, so even that of the fast node has expired on the slowest clock.

@@ -1,19 +1,20 @@
 //! Tests certificate renewal, expiry, and CA rotation.
 
+use crate::common::bed::{Bed, CLIENT};
 use crate::common::load::Load;
-use crate::common::shell::{join_address, node_options};
-use crate::common::{Cluster, RAFTKV, TestNode, eventually};
+use crate::common::shell::{address_options, join_address, node_options};
+use crate::common::{Cluster, TestNode, eventually};
 use client::internal::admin::messages::request::Kind;
 use client::internal::admin::messages::{Empty, Order, OrderReply, PublicKeys, SignedOrder, order};
 use client::internal::formats::unix_seconds;
 use prost::Message;
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, SystemTime};
 use transport::{Algorithm, Authority, Certificate, Validity};
 
 const DAY: Duration = Duration::from_secs(86_400);
+const MINUTES_PER_DAY: i64 = 24 * 60;
 /// A script that opens new QUIC connections as long as the file `busy` exists.
 const DIALLING: &str = "bash -ec 'while [ -e busy ]; do raftkv-cli put dialled x; sleep 0.05; done'";
 
@@ -34,12 +35,11 @@ fn end_at(cluster: &Cluster, file: &str, until: SystemTime) {
     client::internal::atomic_file::replace(&path, &new).unwrap();
 }
 
-/// Returns the prefix that runs a command with a shifted clock.
-///
-/// The library is preloaded directly, and the dynamic linker expands `$LIB`. The `faketime` wrapper
-/// fails if an earlier process with the same process ID has left its semaphore in `/dev/shm`.
-fn at(offset: &str) -> String {
-    format!("env 'LD_PRELOAD=/usr/$LIB/faketime/libfaketime.so.1' FAKETIME={offset} DONT_FAKE_MONOTONIC=1")
+/// Like [`Cluster::says`], for one command whose clock is ahead by this many years.
+#[track_caller]
+fn says_at(cluster: &Cluster, years: i64, command: &str, code: i32, words: &str) {
+    let _clock = CLIENT.shift_clock(years * 365 * MINUTES_PER_DAY);
+    cluster.says(&CLIENT.line(command), code, words);
 }
 
 fn https(node: &TestNode) -> String {
@@ -159,14 +159,11 @@ async fn expiry_is_announced_and_one_command_mends_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs curl, faketime: make test-all"]
+#[ignore = "needs curl, testbed: make test-all"]
 async fn a_stopped_cluster_whose_ca_has_expired_gets_a_new_one() {
+    let Some(_bed) = Bed::enter() else { return };
     let mut cluster = Cluster { nodes: Vec::new(), folder: tempfile::tempdir().unwrap() };
-    let init = Command::new("bash")
-        .args(["-c", &format!("{} {RAFTKV} init --dir out {}", at("-11y"), node_options(1))])
-        .current_dir(cluster.folder.path())
-        .output();
-    assert!(init.unwrap().status.success());
+    says_at(&cluster, -11, &format!("raftkv init --dir out {}", node_options(1)), 0, "");
     cluster.says("raftkv start --dir out/n1", 7, "--dir out/n1 --trust-clock");
     cluster.says("raftkv-cli cert renew --ca out/ca --dir out/n1", 8, "After the CA has expired");
     cluster.says("raftkv-cli cert renew --ca out/ca --dir out/n1 --trust-clock", 0, "cert rotate-ca");
@@ -216,37 +213,35 @@ async fn only_the_key_of_the_ca_gives_orders_and_each_works_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs faketime: make test-all"]
+#[ignore = "needs testbed: make test-all"]
 async fn a_clock_that_is_years_off_changes_nothing() {
+    let Some(_bed) = Bed::enter() else { return };
     let mut cluster = Cluster::start(3).await;
     let (files, join) = (cluster.sh("cksum out/*/*.*"), cluster.sh("raftkv-cli member add n4 --token"));
     cluster.sh("raftkv-cli snapshot save b");
     let restore = "raftkv restore b --dir new --node n1=127.0.0.1";
-    for offset in ["+5y", "-5y"] {
-        cluster.says(&format!("{} raftkv-cli cert renew --ca out/ca --dir out/n1", at(offset)), 8, "clock");
-        cluster.says(&format!("{} {restore}", at(offset)), 8, "clock");
-        cluster.says(&format!("{} raftkv-cli cert renew --ca out/ca", at(offset)), 7, "clock");
-        cluster.says(&format!("{} {join}", at(offset)), 7, "clock");
+    for years in [5, -5] {
+        says_at(&cluster, years, "raftkv-cli cert renew --ca out/ca --dir out/n1", 8, "clock");
+        says_at(&cluster, years, restore, 8, "clock");
+        says_at(&cluster, years, "raftkv-cli cert renew --ca out/ca", 7, "clock");
+        says_at(&cluster, years, &join, 7, "clock");
     }
-    cluster.says(&format!("{} raftkv-cli cert renew --ca out/ca --dir out/n1", at("+1y")), 8, "clock");
+    says_at(&cluster, 1, "raftkv-cli cert renew --ca out/ca --dir out/n1", 8, "clock");
     let user = "raftkv-cli user certificate ann --ca-dir out/ca --out ann";
-    cluster.says(&format!("{} {user}", at("-5y")), 1, "clock");
-    cluster.sh(&format!("{} {user}; raftkv-cli put a 1 --cert ann/client.crt --key ann/client.key", at("+5y")));
-    cluster.says(
-        &format!("{} raftkv-cli member add n5 {} --ca-dir out/ca", at("+1y"), crate::common::shell::address_options()),
-        8,
-        "clock",
-    );
+    says_at(&cluster, -5, user, 1, "clock");
+    says_at(&cluster, 5, user, 0, "");
+    cluster.sh("raftkv-cli put a 1 --cert ann/client.crt --key ann/client.key");
+    says_at(&cluster, 1, &format!("raftkv-cli member add n5 {} --ca-dir out/ca", address_options()), 8, "clock");
     cluster.nodes[0].stop();
-    cluster.says(&format!("{} raftkv start --dir out/n1", at("+5y")), 7, "clock");
-    let _due = cluster.spawn(&format!("{} raftkv start --dir out/n1", at("+500d")), "ahead.log");
+    says_at(&cluster, 5, "raftkv start --dir out/n1", 7, "clock");
+    let clock = CLIENT.shift_clock(500 * MINUTES_PER_DAY);
+    let _due = cluster.spawn(&CLIENT.line("raftkv start --dir out/n1"), "ahead.log");
     cluster.until("grep 'no other member confirms the time' ahead.log").await;
+    drop(clock);
     assert_eq!(cluster.sh("cksum out/*/*.*"), files);
     cluster.sh(&format!("{join} --no-start"));
-    cluster.sh(&format!(
-        "{0} {restore} --trust-clock; {0} raftkv-cli cert renew --ca out/ca --dir n4 --trust-clock",
-        at("+5y")
-    ));
+    says_at(&cluster, 5, &format!("{restore} --trust-clock"), 0, "");
+    says_at(&cluster, 5, "raftkv-cli cert renew --ca out/ca --dir n4 --trust-clock", 0, "");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,7 +1,7 @@
 //! Tests tokens for nodes and users, and `member replace`.
 
 use crate::common::Cluster;
-use crate::common::faults::Isolated;
+use crate::common::bed::{Bed, CLIENT, Machine};
 use crate::common::load::Load;
 use crate::common::shell::{address_options, join_address, node_options};
 use std::sync::Mutex;
@@ -229,13 +229,13 @@ async fn a_learner_is_replaced_by_a_learner() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs network, mount: make test-all"]
+#[ignore = "needs testbed: make test-all"]
 async fn a_host_name_that_only_the_member_knows_is_named() {
-    let Some(machine) = Isolated::enter() else { return };
+    let Some(_bed) = Bed::enter() else { return };
     let cluster = Cluster { nodes: Vec::new(), folder: tempfile::tempdir().unwrap() };
     cluster.sh("echo 'hosts: files' >nsswitch.conf; echo '127.0.0.1 alpha' >hosts");
     for name in ["nsswitch.conf", "hosts"] {
-        machine.run(&format!("mount --bind '{}' /etc/{name}", cluster.path(name).display()));
+        CLIENT.run(&format!("mount --bind '{}' /etc/{name}", cluster.path(name).display()));
     }
     let _member = cluster.spawn("raftkv run --dir out --node n1=alpha", "run.log");
     cluster.until(". out/admin/env; raftkv-cli member add n2 --token >join").await;
@@ -244,8 +244,7 @@ async fn a_host_name_that_only_the_member_knows_is_named() {
         ("", "--address 10.0.0.2", "cannot resolve the address of any member (alpha:7420)"),
         ("127.0.1.1 alpha", "", "On this machine, alpha:7420 resolves to 127.0.1.1:7420"),
     ] {
-        // The other machine has a network of its own.
-        let join = format!("unshare --net sh -c \"ip link set lo up; $(cat join) {options}\"");
+        let join = Machine(2).line(&format!("$(cat join) {options}"));
         cluster.says(&format!("echo '{hosts}' >hosts; {join}"), 1, cause);
     }
 }

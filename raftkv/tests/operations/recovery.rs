@@ -1,6 +1,6 @@
 //! Tests `raftkv recover`.
 
-use crate::common::faults::Isolated;
+use crate::common::bed::{Bed, CLIENT, Machine};
 use crate::common::shell::join_address;
 use crate::common::{Cluster, DEADLINE, eventually};
 use transport::proto::client::StatusRequest;
@@ -114,14 +114,14 @@ async fn an_old_member_joins_again_in_its_directory_once_its_data_is_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs network, mount: make test-all"]
+#[ignore = "needs testbed: make test-all"]
 async fn a_packaged_node_does_not_use_its_token_while_old_data_remains() {
-    let Some(machine) = Isolated::enter() else { return };
+    let Some(_bed) = Bed::enter() else { return };
     let mut cluster = Cluster::start(2).await;
     cluster.sh("raftkv-cli member remove n2");
     cluster.nodes.truncate(1);
     let token = cluster.sh("raftkv-cli member add n2 --token | cut -d ' ' -f 5");
-    machine.run("mount -t tmpfs tmpfs /etc; mount -t tmpfs tmpfs /var/lib");
+    CLIENT.run("mount -t tmpfs tmpfs /etc; mount -t tmpfs tmpfs /var/lib");
     cluster.sh("mv out/n2/data /var/lib/raftkv; mkdir /etc/raftkv");
     let join = format!("raftkv join --dir /etc/raftkv {token}");
     cluster.says(&join, 2, "/var/lib/raftkv has the data of another node");
@@ -168,37 +168,38 @@ async fn a_recovery_is_all_or_nothing_and_can_be_repeated_after_a_fault_at_any_s
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs mount: make test-all"]
+#[ignore = "needs testbed: make test-all"]
 async fn commands_on_a_full_disk_change_nothing() {
-    let mut cluster = Cluster::start(3).await;
+    let Some(bed) = Bed::enter_with(&["-disk-mib=200"]) else { return };
+    let mut cluster = bed.start(3).await;
     cluster.nodes[0].stop();
-    let script = r#"mount -t tmpfs -o size=200m tmpfs full; cp -r out/n1/data/* full; rm -f full/RESERVE
-        cat /dev/zero >full/zeros 2>&-
-        files() { find full out/n1/*.toml -type f ! -name LOCK -exec cksum {} + | sort; }
-        before=$(files); raftkv "$@" --dir out/n1 --data-dir full; code=$?
-        [ "$before" = "$(files)" ] && exit $code; exit 99"#;
-    std::fs::write(cluster.path("on-full-disk"), script).unwrap();
+    let disk = Machine(1).disk();
+    cluster.sh(&format!("rm -f {disk}/RESERVE"));
+    let _full = Machine(1).fill_disk();
+    let files = || cluster.sh(&format!("find {disk} out/n1/*.toml -type f ! -name LOCK -exec cksum {{}} + | sort"));
+    let before = files();
     for (command, words) in [
         ("repair", "too full"),
         ("recover --yes --force", "too full"),
-        ("readdress --node n1=127.0.0.9", "No space left"),
+        ("readdress --node n1=10.0.0.9", "No space left"),
     ] {
-        cluster.says(&format!("mkdir -p full; unshare --map-root-user --mount bash on-full-disk {command}"), 1, words);
+        cluster.says(&Machine(1).line(&format!("raftkv {command} --dir out/n1")), 1, words);
+        assert_eq!(files(), before, "{command}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs mount: make test-all"]
+#[ignore = "needs testbed: make test-all"]
 async fn commands_on_a_full_disk_leave_no_folder() {
+    let Some(_bed) = Bed::enter_with(&["-disk-mib=200"]) else { return };
     let cluster = Cluster::start(1).await;
-    let script = r#"mount -t tmpfs -o size=1m tmpfs full; cat /dev/zero >full/zeros 2>&-
-        raftkv "$@" full/new/folder; code=$?
-        [ "$(ls -A full)" = zeros ] && exit $code; exit 99"#;
-    std::fs::write(cluster.path("on-full-disk"), script).unwrap();
-    let join = cluster.sh("mkdir full; raftkv-cli member add n2 --token");
+    let disk = Machine(1).disk();
+    let _full = Machine(1).fill_disk();
+    let join = cluster.sh("raftkv-cli member add n2 --token");
     let token = join.rsplit(' ').next().unwrap();
     for command in [&format!("join {token} --dir"), "backup --dir out/n1 --to"] {
-        cluster.says(&format!("unshare --map-root-user --mount bash on-full-disk {command}"), 1, "No space left");
+        cluster.says(&format!("raftkv {command} {disk}/new/folder"), 1, "No space left");
+        assert_eq!(cluster.sh(&format!("ls -A {disk}")), "", "{command}");
     }
     cluster.sh(&format!("{join} --no-start"));
 }

@@ -1,13 +1,13 @@
 //! Reads by time, through the CLI and the HTTP API.
 
 use super::{moment, now_ms};
+use crate::common::bed::Bed;
 use crate::common::https::request;
-use crate::common::{Cluster, RAFTKV, eventually};
+use crate::common::{Cluster, eventually};
 use axum::body::Body;
 use client::internal::admin::operations::TimesRequest;
 use hyper::Request;
 use serde_json::Value;
-use std::process::Command;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_read_takes_a_time_which_survives_a_restart() {
@@ -90,18 +90,15 @@ async fn a_node_that_restarts_more_often_than_the_age_still_compacts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs faketime: make test-all"]
+#[ignore = "needs testbed: make test-all"]
 async fn a_leader_with_a_wrong_clock_neither_dates_nor_compacts_the_history() {
-    let mut cluster = Cluster::start(3).await;
+    let Some(bed) = Bed::enter() else { return };
+    let mut cluster = bed.start(3).await;
     let (client, began_ms) = (cluster.client(), now_ms());
     let first = client.put(("color", "red")).await.unwrap().revision;
     cluster.nodes[0].stop();
-    let mut command = Command::new(RAFTKV);
-    command
-        .env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketime.so.1")
-        .env("DONT_FAKE_MONOTONIC", "1")
-        .env("FAKETIME", "+3d");
-    cluster.nodes[0].start_with(command);
+    let _clock = cluster.nodes[0].machine().shift_clock(3 * 24 * 60);
+    cluster.nodes[0].start();
     cluster.until("raftkv-cli leader transfer n1").await;
     cluster.nodes[0].logs("differs from the clocks of a majority").await;
     let second = client.put(("color", "green")).await.unwrap().revision;

@@ -1,8 +1,8 @@
 //! `raftkv-cli doctor`, and the faults of networks that it names.
 
-use super::peer_port;
-use crate::common::faults::Isolated;
+use crate::common::bed::{Bed, CLIENT, Fault, PEER_PORT};
 use crate::common::{Cluster, stderr};
+use serde_json::json;
 use std::fs;
 use std::net::UdpSocket;
 use std::process::Output;
@@ -34,32 +34,36 @@ async fn the_bundle_has_every_link_and_node_but_no_secret() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs network: make test-all"]
+#[ignore = "needs testbed: make test-all"]
 async fn the_silent_faults_of_a_network_are_named() {
-    let Some(network) = Isolated::enter() else { return };
-    let mut cluster = Cluster::start(3).await;
+    let Some(bed) = Bed::enter() else { return };
+    let mut cluster = bed.start(3).await;
     let follower = (cluster.agreed_leader().await + 1) % 3;
     let (node, other) = (&cluster.nodes[follower], &cluster.nodes[(follower + 1) % 3]);
-    let (between_nodes, to_peer_port) =
-        (format!("from {} to {}", other.name, node.name), format!("udp dport {}", peer_port(node)));
+    let between_nodes = format!("from {} to {}", other.name, node.name);
 
-    network.drop_packets("input", &to_peer_port);
+    let blocked = Fault::link(&json!({"to": [node.machine()], "protocol": "udp", "port": PEER_PORT, "loss": 1}));
     assert_names(&cluster.cli(&["doctor"]), &between_nodes, "UDP is blocked");
-    network.drop_packets("output", &to_peer_port);
+    drop(blocked);
+    // Unlike a faulty link, the sender's own firewall makes the system call fail.
+    let rule = format!("ip daddr {} udp dport {PEER_PORT} drop", node.machine().address());
+    other
+        .machine()
+        .run(&format!("nft 'table ip own {{ chain out {{ type filter hook output priority 0; {rule}; }}; }}'"));
     assert_names(&cluster.cli(&["doctor"]), &between_nodes, "EPERM");
-    network.heal();
-    network.run("ip link set lo mtu 1100");
+    other.machine().run("nft delete table ip own");
+    CLIENT.run("ip link set eth0 mtu 1100");
     assert_names(&cluster.cli(&["doctor", "--timeout", "2s"]), "from this client", "MTU");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs network: make test-all"]
+#[ignore = "needs testbed: make test-all"]
 async fn a_stopped_node_is_named_even_if_no_icmp_message_arrives() {
-    let Some(network) = Isolated::enter() else { return };
-    let mut cluster = Cluster::start(3).await;
+    let Some(bed) = Bed::enter() else { return };
+    let mut cluster = bed.start(3).await;
+    // Linux limits the rate of ICMP messages, so a real network loses them too.
+    let _lost = Fault::link(&json!({"to": [1, 2, CLIENT], "protocol": "icmp", "loss": 1}));
     cluster.nodes[2].stop();
-    // Linux limits the rate of ICMP messages on every interface but loopback.
-    network.drop_packets("input", "icmp type destination-unreachable");
     let doctor = cluster.cli(&["doctor"]);
     for link in ["from this client to n3", "from n1 to n3"] {
         assert_names(&doctor, link, "the node is probably stopped");
@@ -67,19 +71,19 @@ async fn a_stopped_node_is_named_even_if_no_icmp_message_arrives() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs faketime: make test-all"]
+#[ignore = "needs testbed: make test-all"]
 async fn a_wrong_clock_is_named() {
-    let cluster = Cluster::start(1).await;
-    let mut doctor = cluster.cli_at(&cluster.endpoints());
-    doctor.env("LD_PRELOAD", "/usr/$LIB/faketime/libfaketime.so.1").env("DONT_FAKE_MONOTONIC", "1");
-    let doctor = doctor.env("FAKETIME", "+10m").arg("doctor").output().unwrap();
+    let Some(bed) = Bed::enter() else { return };
+    let cluster = bed.start(1).await;
+    let _clock = CLIENT.shift_clock(10);
+    let doctor = cluster.cli_on(CLIENT, &cluster.endpoints()).arg("doctor").output().unwrap();
     assert_names(&doctor, "from this client to n1", "the clocks differ");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs network, mount: make test-all"]
+#[ignore = "needs testbed: make test-all"]
 async fn slow_lookups_are_only_slow() {
-    let Some(machine) = Isolated::enter() else { return };
+    let Some(_bed) = Bed::enter() else { return };
     let cluster = Cluster::start(1).await;
     // The name server never responds, and after five seconds the resolver reads /etc/hosts.
     let _silent = UdpSocket::bind("127.0.0.1:53").unwrap();
@@ -90,7 +94,7 @@ async fn slow_lookups_are_only_slow() {
     ] {
         let path = cluster.folder.path().join(name);
         fs::write(&path, text).unwrap();
-        machine.run(&format!("mount --bind '{}' /etc/{name}", path.display()));
+        CLIENT.run(&format!("mount --bind '{}' /etc/{name}", path.display()));
     }
     let endpoint = cluster.endpoints().replace("127.0.0.1", "slow.test");
     let put = cluster.cli_at(&endpoint).args(["put", "key", "value", "--timeout", "30s"]).output().unwrap();

@@ -84,7 +84,3 @@ fn random_value(bytes: usize) -> Vec<u8> {
     rand::fill(&mut value[..]);
     value
 }
-
-fn peer_port(node: &TestNode) -> u16 {
-    node.config.listen_peer().port()
-}

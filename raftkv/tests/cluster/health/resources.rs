@@ -1,7 +1,7 @@
 //! Nodes with a small volume.
 
 use super::{Expected, random_value, recovers, until, verdict};
-use crate::common::faults::Isolated;
+use crate::common::bed::{Bed, CLIENT};
 use crate::common::prometheus::Prometheus;
 use crate::common::{Cluster, RAFTKV, stderr};
 use client::{Client, Delete, Error, Range};
@@ -18,15 +18,10 @@ async fn overwrite(client: &Client, writes: usize) -> Result<(), Error> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs prometheus, mount, network: make test-all"]
+#[ignore = "needs prometheus, testbed: make test-all"]
 async fn a_small_volume_fills_up_and_recovers_without_a_crash() {
-    let Some(machine) = Isolated::enter() else { return };
-    let mut cluster = Cluster::provision(3);
-    for node in &cluster.nodes {
-        let data = node.data().display().to_string();
-        machine.run(&format!("mount -t tmpfs -o size={VOLUME_MIB}m tmpfs '{data}'; touch '{data}/FIRST_START'"));
-    }
-    cluster.start_all().await;
+    let Some(bed) = Bed::enter_with(&[&format!("-disk-mib={VOLUME_MIB}")]) else { return };
+    let mut cluster = bed.start(3).await;
     let (prometheus, client) = (Prometheus::start(&cluster), cluster.client());
 
     // The warning comes before the first refusal.
@@ -76,9 +71,9 @@ fn init_sets_a_history_retention_and_says_so() {
 }
 
 /// Starts a single node on btrfs, whose quotas do not show in `statvfs`. Returns the volume's path.
-async fn start_with_quota(machine: &Isolated, cluster: &mut Cluster) -> String {
+async fn start_with_quota(cluster: &mut Cluster) -> String {
     let (image, data) = (cluster.path("image").display().to_string(), cluster.nodes[0].data().display().to_string());
-    machine.run(&format!(
+    CLIENT.run(&format!(
         "truncate -s 8G '{image}'; mkfs.btrfs -q '{image}'; mount -o loop '{image}' '{data}'; rm '{image}'
         btrfs quota enable '{data}'; btrfs qgroup limit {VOLUME_MIB}m '{data}'; touch '{data}/FIRST_START'"
     ));
@@ -93,12 +88,12 @@ async fn delete_and_compact(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs btrfs, mount, network: make test-all"]
+#[ignore = "needs btrfs, testbed: make test-all"]
 async fn a_configured_volume_size_stops_writes_before_a_hidden_quota_does() {
-    let Some(machine) = Isolated::enter() else { return };
+    let Some(_bed) = Bed::enter() else { return };
     let mut cluster = Cluster::provision(1);
     cluster.nodes[0].set("resources", "volume_mib", i64::from(VOLUME_MIB));
-    start_with_quota(&machine, &mut cluster).await;
+    start_with_quota(&mut cluster).await;
     let refusal = overwrite(&cluster.client(), 5000).await.unwrap_err();
     assert!(refusal.is_certainly_not_applied() && refusal.to_string().contains("disk"), "{refusal}");
     cluster.sh(&format!("raftkv check --dir out/n1 2>&1 | grep 'of {VOLUME_MIB} MiB free'"));
@@ -108,11 +103,11 @@ async fn a_configured_volume_size_stops_writes_before_a_hidden_quota_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs btrfs, mount, network: make test-all"]
+#[ignore = "needs btrfs, testbed: make test-all"]
 async fn a_node_starts_deletes_and_compacts_after_it_has_reached_a_hidden_quota() {
-    let Some(machine) = Isolated::enter() else { return };
+    let Some(_bed) = Bed::enter() else { return };
     let mut cluster = Cluster::provision(1);
-    let data = start_with_quota(&machine, &mut cluster).await;
+    let data = start_with_quota(&mut cluster).await;
     // The node either finds the quota with its ballast, or stops because one of its writes fails.
     overwrite(&cluster.client(), 5000).await.unwrap_err();
     let mut process = cluster.nodes[0].child.take().unwrap();
@@ -125,25 +120,24 @@ async fn a_node_starts_deletes_and_compacts_after_it_has_reached_a_hidden_quota(
     recovers(&cluster).await;
     let refusal = overwrite(&cluster.client(), 5000).await.unwrap_err();
     assert!(refusal.is_certainly_not_applied() && refusal.to_string().contains("disk"), "{refusal}");
-    machine.run(&format!("btrfs qgroup limit 2g '{data}'"));
+    CLIENT.run(&format!("btrfs qgroup limit 2g '{data}'"));
     recovers(&cluster).await;
     cluster.assert_running();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs mount, network: make test-all"]
+#[ignore = "needs testbed: make test-all"]
 async fn a_node_starts_deletes_and_compacts_after_another_program_has_filled_its_disk() {
-    let Some(machine) = Isolated::enter() else { return };
-    let mut cluster = Cluster::provision(1);
-    let data = cluster.nodes[0].data().display().to_string();
-    machine.run(&format!("mount -t tmpfs -o size={VOLUME_MIB}m tmpfs '{data}'; touch '{data}/FIRST_START'"));
-    cluster.start_all().await;
+    let Some(bed) = Bed::enter_with(&[&format!("-disk-mib={VOLUME_MIB}")]) else { return };
+    let mut cluster = bed.start(1).await;
+    let machine = cluster.nodes[0].machine();
     overwrite(&cluster.client(), 30).await.unwrap();
-    cluster.until(&format!("test $(stat -c %s '{data}/RESERVE') -ge 16000000")).await;
-    machine.run(&format!("! cat /dev/zero >'{data}/other'"));
+    cluster.until(&format!("test $(stat -c %s {}/RESERVE) -ge 16000000", machine.disk())).await;
+    let _full = machine.fill_disk();
     cluster.until("! raftkv-cli health").await;
     cluster.nodes[0].kill();
-    machine.run(&format!("! cat /dev/zero >>'{data}/other'"));
+    // The other program also takes any space that the node has released.
+    machine.run(&format!("! cat /dev/zero >{}/other", machine.disk()));
     cluster.start_all().await;
     delete_and_compact(&cluster).await;
     assert!(cluster.nodes[0].stop().success(), "{}", cluster.logs());

@@ -1,49 +1,13 @@
 //! The choice of the leader in a cluster with a distant member, or with a slow disk.
 
 use super::{until_healthy, verdict_until};
-use crate::common::faults::Injection;
+use crate::common::bed::{Bed, Fault};
 use crate::common::load::Load;
 use crate::common::{Cluster, TestNode, eventually, stderr};
-use std::collections::HashMap;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
+use serde_json::json;
 use std::time::Duration;
-use tokio::net::UdpSocket;
-use tokio::task::JoinSet;
 
 const ROUND_TRIP: Duration = Duration::from_millis(100);
-
-/// Delays the datagrams that peers send to a node, until the result is dropped. The node's messages use
-/// connections of its own, so this adds the delay once to each round trip.
-async fn move_away(node: &mut TestNode) -> JoinSet<()> {
-    let advertised = node.config.listen_peer();
-    let real = SocketAddr::from((Ipv4Addr::new(127, 0, 57, 1), advertised.port()));
-    node.set("node", "listen_peer", real.to_string());
-    let (front, mut task) = (Arc::new(UdpSocket::bind(advertised).await.unwrap()), JoinSet::new());
-    task.spawn(async move {
-        let (mut backs, mut tasks, mut buffer) = (HashMap::new(), JoinSet::new(), vec![0; 1 << 16]);
-        while let Ok((length, peer)) = front.recv_from(&mut buffer).await {
-            if let std::collections::hash_map::Entry::Vacant(vacant) = backs.entry(peer) {
-                let back = vacant.insert(Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap()));
-                tasks.spawn(pass_back(back.clone(), front.clone(), peer));
-            }
-            let (back, datagram) = (backs[&peer].clone(), buffer[..length].to_vec());
-            tasks.spawn(async move {
-                tokio::time::sleep(ROUND_TRIP).await;
-                drop(back.send_to(&datagram, real).await);
-            });
-            while tasks.try_join_next().is_some() {}
-        }
-    });
-    task
-}
-
-async fn pass_back(back: Arc<UdpSocket>, front: Arc<UdpSocket>, peer: SocketAddr) {
-    let mut buffer = vec![0; 1 << 16];
-    while let Ok(length) = back.recv(&mut buffer).await {
-        drop(front.send_to(&buffer[..length], peer).await);
-    }
-}
 
 async fn leads(node: &TestNode) {
     let is_leader = async || node.status().await.filter(|status| status.leader == Some(node.config.node.id));
@@ -51,11 +15,13 @@ async fn leads(node: &TestNode) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs testbed: make test-all"]
 async fn a_distant_member_does_not_become_the_leader_when_every_node_restarts() {
-    let mut cluster = Cluster::provision(3);
+    let Some(bed) = Bed::enter() else { return };
+    let mut cluster = bed.provision(3);
     // Only a transfer may change the leader, however busy the machine is.
     cluster.nodes.iter_mut().for_each(|node| node.set("cluster", "election_timeout_ms", 3000));
-    let _link = move_away(&mut cluster.nodes[2]).await;
+    let _link = Fault::link(&json!({"to": [3], "both_ways": true, "delay_ns": ROUND_TRIP.as_nanos() / 2}));
     cluster.start_all().await;
     let load = Load::start(&cluster).await;
     if cluster.agreed_leader().await != 2 {
@@ -97,16 +63,16 @@ async fn leadership_returns_to_the_member_with_the_highest_priority() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs strace: make test-all"]
+#[ignore = "needs testbed: make test-all"]
 async fn the_verdict_warns_about_a_disk_that_stays_slow() {
-    let mut cluster = Cluster::start(3).await;
+    let Some(bed) = Bed::enter() else { return };
+    let mut cluster = bed.start(3).await;
     let slow = (cluster.agreed_leader().await + 1) % 3;
     let load = Load::start(&cluster).await;
     let node = &cluster.nodes[slow];
-    let injection = Injection::start(node, Injection::LOG, "fdatasync:delay_exit=600000");
-    injection.attached().await;
+    let fault = node.machine().slow_down_log(Duration::from_millis(600));
     verdict_until(&cluster, |verdict| verdict.contains(&format!("{}: its disk is slow", node.name))).await;
-    drop(injection);
+    drop(fault);
     until_healthy(&cluster).await;
     load.finish().await;
 }

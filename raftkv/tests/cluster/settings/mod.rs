@@ -4,7 +4,7 @@ mod files;
 mod leader;
 mod limits;
 
-use crate::common::faults::Injection;
+use crate::common::bed::Bed;
 use crate::common::load::Load;
 use crate::common::{Cluster, DEADLINE, TestNode, eventually, stderr};
 use std::time::{Duration, Instant};
@@ -70,28 +70,25 @@ async fn the_timeouts_are_raised_and_lowered_without_a_failed_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs strace: make test-all"]
+#[ignore = "needs testbed: make test-all"]
 async fn there_is_a_way_out_of_a_timeout_that_prevents_elections() {
-    let mut cluster = Cluster::provision(1);
+    let Some(bed) = Bed::enter() else { return };
+    let mut cluster = bed.provision(1);
     cluster.nodes[0].set("cluster", "election_timeout_ms", 20_000);
     cluster.start_all().await;
     cluster.run("settings set election_timeout_ms 500ms");
-    let slow_down = async |node: &TestNode| {
-        let injection = Injection::start(node, Injection::LOG, "fdatasync:delay_exit=1200000");
-        injection.attached().await;
-        injection
-    };
-    let injection = slow_down(&cluster.nodes[0]).await;
+    let slow_down = |node: &TestNode| node.machine().slow_down_log(Duration::from_millis(1200));
+    let fault = slow_down(&cluster.nodes[0]);
     // This write makes the leader step down, and no election can finish afterwards.
     cluster.cli(&["put", "k", "v", "--timeout", "1s"]);
     cluster.says("raftkv-cli settings set election_timeout_ms 5s --timeout 4s", 6, "raftkv-cli status");
     assert_eq!(cluster.run("settings get election_timeout_ms").trim(), "500ms");
-    drop(injection);
+    drop(fault);
 
     cluster.nodes[0].kill();
     cluster.nodes[0].set("elections", "ignore_cluster_timeouts", true);
     cluster.start_all().await;
-    let _injection = slow_down(&cluster.nodes[0]).await;
+    let _fault = slow_down(&cluster.nodes[0]);
     cluster.run("settings set election_timeout_ms 5s");
 }
 

@@ -1,14 +1,11 @@
 //! Cuts the power of a real kernel under load. The node is the only member, so every acknowledged
 //! write depends on its disk.
 
-#![expect(clippy::print_stderr, reason = "a long test reports its progress")]
-
-mod machine;
-
-use crate::common::{Cluster, eventually};
+use super::boot;
+use crate::common::bed::Bed;
+use crate::common::eventually;
 use bytes::Bytes;
 use client::{Client, Range, Scan};
-use machine::Machine;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use tokio::task::JoinSet;
@@ -41,20 +38,18 @@ async fn read_all(client: &Client) -> Option<Pairs> {
 }
 
 /// Cuts the power repeatedly, and returns the first loss of data as an error.
-async fn cut_power_repeatedly(mount_options: &str) -> Result<(), String> {
-    let mut cluster = Cluster::provision(1);
+async fn cut_power_repeatedly(bed: &Bed, mount_options: &str) -> Result<(), String> {
+    let mut cluster = bed.init(1);
     for (setting, mib) in [("log_segment_mib", 1), ("log_retained_mib", 4), ("write_buffer_mib", 4)] {
         cluster.nodes[0].set_storage(setting, mib);
     }
-    machine::install(&mut cluster);
     let acknowledged = Arc::<Mutex<Pairs>>::default();
     let count = || acknowledged.lock().unwrap().len();
     for cut in 0..=CUTS {
-        let (mut machine, client) = (Machine::boot(&cluster, mount_options).await, cluster.client());
-        // The time of a boot varies so much with the host's load that it gets a deadline of its own.
-        cluster.nodes[0].logs("raftkv").await;
+        boot(&mut cluster.nodes[0], &["-mount-options", mount_options]).await;
+        let client = cluster.client();
         let found = eventually("the node's data", || {
-            assert!(machine.is_running(), "the node does not start after {cut} cuts:\n{}", cluster.logs());
+            cluster.assert_running();
             read_all(&client)
         })
         .await;
@@ -62,14 +57,13 @@ async fn cut_power_repeatedly(mount_options: &str) -> Result<(), String> {
         if lost > 0 {
             return Err(format!("{lost} of {} acknowledged writes are lost after {cut} cuts", count()));
         }
-        eprintln!("after {cut} cuts, all {} acknowledged writes are there", count());
         if cut < CUTS {
             let (enough, mut writers) = (count() + rand::random_range(50..800), JoinSet::new());
             for writer in 0..WRITERS {
                 writers.spawn(write(client.clone(), format!("{cut}/{writer}"), acknowledged.clone()));
             }
             eventually("writes", async || (count() >= enough).then_some(())).await;
-            drop(machine);
+            cluster.nodes[0].kill();
             writers.shutdown().await;
         }
     }
@@ -79,7 +73,8 @@ async fn cut_power_repeatedly(mount_options: &str) -> Result<(), String> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: make test-power-loss"]
 async fn acknowledged_writes_survive_power_cuts() {
-    if let Err(loss) = cut_power_repeatedly("defaults").await {
+    let Some(bed) = Bed::enter() else { return };
+    if let Err(loss) = cut_power_repeatedly(&bed, "defaults").await {
         panic!("{loss}");
     }
 }
@@ -89,6 +84,7 @@ async fn acknowledged_writes_survive_power_cuts() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: make test-power-loss"]
 async fn writes_are_lost_if_the_file_system_does_not_flush() {
-    let loss = cut_power_repeatedly("nobarrier").await.unwrap_err();
+    let Some(bed) = Bed::enter() else { return };
+    let loss = cut_power_repeatedly(&bed, "nobarrier").await.unwrap_err();
     assert!(loss.contains("acknowledged writes are lost"), "{loss}");
 }

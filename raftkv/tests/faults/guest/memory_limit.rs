@@ -1,0 +1,70 @@
+//! Runs a small node on a large machine, under a memory limit of cgroup v2.
+
+use super::boot;
+use crate::common::bed::{Bed, Machine, TESTBED};
+use crate::common::https::request;
+use crate::common::{eventually, stderr};
+use axum::body::Body;
+use client::Client;
+use futures_util::future::join_all;
+use hyper::Request;
+use std::net::TcpStream;
+use std::process::Command;
+
+const OPTIONS: &[&str] = &["-memory-mib=8192", "-limit-mib=256"];
+const LIMIT_BYTES: u64 = 256 << 20;
+const REPORT_PORT: u16 = 7000;
+const WRITERS: u64 = 16;
+const VALUE_BYTES: u64 = 256 << 10;
+
+/// Returns a counter in the file `memory.events` of the node's cgroup.
+fn events(machine: Machine, name: &str) -> u64 {
+    let report = std::io::read_to_string(TcpStream::connect((machine.address(), REPORT_PORT)).unwrap()).unwrap();
+    let count = report.lines().find_map(|line| line.strip_prefix(&format!("memory.events:{name} ")));
+    count.unwrap_or_else(|| panic!("no {name} in:\n{report}")).parse().unwrap()
+}
+
+async fn write_and_read(client: &Client, key: String) -> Option<()> {
+    let mut value = vec![0; VALUE_BYTES.try_into().unwrap()];
+    rand::fill(&mut value[..]);
+    client.put((key.clone(), value)).await.ok()?;
+    assert!(client.get(key).await.ok()?.kv.is_some());
+    Some(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes minutes: make test-power-loss"]
+async fn a_node_discovers_its_limit_and_stays_within_it_under_load() {
+    let Some(bed) = Bed::enter() else { return };
+    let mut cluster = bed.init(1);
+    boot(&mut cluster.nodes[0], OPTIONS).await;
+    cluster.until("raftkv-cli put key value").await;
+    let metrics = request(&cluster, &cluster.nodes[0], Request::get("/metrics").body(Body::empty()).unwrap()).await;
+    let metrics = String::from_utf8_lossy(&metrics.body);
+    assert!(metrics.contains(&format!("\nraftkv_memory_bytes {LIMIT_BYTES}\n")), "{metrics}");
+
+    // The values alone would fill the memory.
+    let client = cluster.client();
+    for round in 0..LIMIT_BYTES / VALUE_BYTES / WRITERS {
+        eventually("a round of writes", || {
+            cluster.assert_running();
+            let writes = join_all((0..WRITERS).map(|writer| write_and_read(&client, format!("{round}/{writer}"))));
+            async { writes.await.into_iter().collect::<Option<()>>() }
+        })
+        .await;
+    }
+    let machine = cluster.nodes[0].machine();
+    assert!(events(machine, "max") > 0, "the kernel never had to reclaim memory, so the limit had no effect");
+    assert_eq!(events(machine, "oom"), 0, "{}", cluster.logs());
+}
+
+#[test]
+#[ignore = "takes minutes: make test-power-loss"]
+fn a_program_that_exceeds_the_limit_is_killed() {
+    let Some(_bed) = Bed::enter() else { return };
+    let folder = tempfile::tempdir().unwrap();
+    let mut guest = Command::new("timeout");
+    guest.args(["5m", TESTBED, "guest", "1", "-dir"]).arg(folder.path()).args(OPTIONS);
+    let console = stderr(&guest.args(["dd", "if=/dev/zero", "of=/dev/null", "bs=300M", "count=1"]).output().unwrap());
+    assert!(console.contains("exited with code 137") && console.contains("memory.events:oom_kill 1"), "{console}");
+}
