@@ -52,7 +52,9 @@ func (g Guest) Exec(command []string) error {
 	}
 	return Exec(g.Machine, []string{"qemu-system-x86_64", "-nodefaults", "-display", "none", "-serial", "stdio",
 		"-no-reboot", "-cpu", "max", "-m", fmt.Sprint(g.MemoryMiB),
-		"-kernel", parts + "/vmlinuz", "-initrd", g.Machine.Disk() + "/initramfs", "-append", "console=ttyS0 quiet panic=-1",
+		"-kernel", parts + "/vmlinuz", "-initrd", g.Machine.Disk() + "/initramfs",
+		// The self-tests of the kernel are slow, and that of the timer fails on a busy host.
+		"-append", "console=ttyS0 quiet panic=-1 cryptomgr.notests no_timer_check",
 		"-drive", fmt.Sprintf("if=virtio,driver=nbd,server.type=fd,server.str=%d", disk),
 		"-nic", "tap,model=virtio-net-pci,ifname=guest,script=no,downscript=no"})
 }

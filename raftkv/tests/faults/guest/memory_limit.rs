@@ -1,12 +1,12 @@
 //! Runs a small node on a large machine, under a memory limit of cgroup v2.
 
-use super::boot;
+use super::{GUEST_DEADLINE, boot};
 use crate::common::bed::{Bed, Machine, TESTBED};
 use crate::common::https::request;
-use crate::common::{eventually, stderr};
+use crate::common::stderr;
 use axum::body::Body;
 use client::Client;
-use futures_util::future::join_all;
+use futures_util::future::try_join_all;
 use hyper::Request;
 use std::net::TcpStream;
 use std::process::Command;
@@ -14,7 +14,7 @@ use std::process::Command;
 const OPTIONS: &[&str] = &["-memory-mib=8192", "-limit-mib=256"];
 const LIMIT_BYTES: u64 = 256 << 20;
 const REPORT_PORT: u16 = 7000;
-const WRITERS: u64 = 16;
+const WRITERS: u64 = 8;
 const VALUE_BYTES: u64 = 256 << 10;
 
 /// Returns a counter in the file `memory.events` of the node's cgroup.
@@ -24,12 +24,12 @@ fn events(machine: Machine, name: &str) -> u64 {
     count.unwrap_or_else(|| panic!("no {name} in:\n{report}")).parse().unwrap()
 }
 
-async fn write_and_read(client: &Client, key: String) -> Option<()> {
+async fn write_and_read(client: &Client, key: String) -> Result<(), client::Error> {
     let mut value = vec![0; VALUE_BYTES.try_into().unwrap()];
     rand::fill(&mut value[..]);
-    client.put((key.clone(), value)).await.ok()?;
-    assert!(client.get(key).await.ok()?.kv.is_some());
-    Some(())
+    client.put((key.clone(), value.clone())).await?;
+    assert!(client.get(key).await?.kv.unwrap().value == value);
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -43,15 +43,12 @@ async fn a_node_discovers_its_limit_and_stays_within_it_under_load() {
     let metrics = String::from_utf8_lossy(&metrics.body);
     assert!(metrics.contains(&format!("\nraftkv_memory_bytes {LIMIT_BYTES}\n")), "{metrics}");
 
-    // The values alone would fill the memory.
-    let client = cluster.client();
-    for round in 0..LIMIT_BYTES / VALUE_BYTES / WRITERS {
-        eventually("a round of writes", || {
-            cluster.assert_running();
-            let writes = join_all((0..WRITERS).map(|writer| write_and_read(&client, format!("{round}/{writer}"))));
-            async { writes.await.into_iter().collect::<Option<()>>() }
-        })
-        .await;
+    let client = Client::builder().endpoints([cluster.endpoints()]).credentials(cluster.credentials());
+    let client = client.timeout(GUEST_DEADLINE).build().unwrap();
+    // The log and the state each store the values, so half of the limit fills the memory.
+    for round in 0..LIMIT_BYTES / 2 / VALUE_BYTES / WRITERS {
+        let writes = (0..WRITERS).map(|writer| write_and_read(&client, format!("{round}/{writer}")));
+        try_join_all(writes).await.unwrap_or_else(|error| panic!("round {round}: {error}\n{}", cluster.logs()));
     }
     let machine = cluster.nodes[0].machine();
     assert!(events(machine, "max") > 0, "the kernel never had to reclaim memory, so the limit had no effect");
@@ -64,7 +61,7 @@ fn a_program_that_exceeds_the_limit_is_killed() {
     let Some(_bed) = Bed::enter() else { return };
     let folder = tempfile::tempdir().unwrap();
     let mut guest = Command::new("timeout");
-    guest.args(["5m", TESTBED, "guest", "1", "-dir"]).arg(folder.path()).args(OPTIONS);
+    guest.args([&GUEST_DEADLINE.as_secs().to_string(), TESTBED, "guest", "1", "-dir"]).arg(folder.path()).args(OPTIONS);
     let console = stderr(&guest.args(["dd", "if=/dev/zero", "of=/dev/null", "bs=300M", "count=1"]).output().unwrap());
     assert!(console.contains("exited with code 137") && console.contains("memory.events:oom_kill 1"), "{console}");
 }
