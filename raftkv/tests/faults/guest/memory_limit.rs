@@ -45,8 +45,8 @@ async fn a_node_discovers_its_limit_and_stays_within_it_under_load() {
 
     let client = Client::builder().endpoints([cluster.endpoints()]).credentials(cluster.credentials());
     let client = client.timeout(GUEST_DEADLINE).build().unwrap();
-    // The log and the state each store the values, so half of the limit fills the memory.
-    for round in 0..LIMIT_BYTES / 2 / VALUE_BYTES / WRITERS {
+    // The values fill the page cache, which counts toward the limit.
+    for round in 0..LIMIT_BYTES / VALUE_BYTES / WRITERS {
         let writes = (0..WRITERS).map(|writer| write_and_read(&client, format!("{round}/{writer}")));
         try_join_all(writes).await.unwrap_or_else(|error| panic!("round {round}: {error}\n{}", cluster.logs()));
     }
