@@ -47,17 +47,20 @@ impl Monitor {
         loop {
             *self.health.leader_link_error.lock() = self.executor.node.leader().and_then(|id| links.dial_error(id));
             self.executor.node.inbox.push(Input::SyncTime(self.health.expected_sync_time()));
+            // A node that cannot send still hears the leader for a while, and must not keep repeating its "ok".
+            let valid_for = if has_failed_to_forward { SHARED_VALID_FOR / 2 } else { SHARED_VALID_FOR };
             let is_informed = |(leader, at): (NodeId, Instant)| {
-                self.executor.node.leader() == Some(leader) && at.elapsed() < SHARED_VALID_FOR
+                self.executor.node.leader() == Some(leader) && at.elapsed() < valid_for
             };
             if !self.shared.lock().is_some_and(is_informed) {
                 self.observe_all().await;
             }
+            let pause = sleep(INTERVAL);
             // A single failure is normal when the leader changes.
             let error = self.check_forwarding().await.err();
             let has_failed_before = std::mem::replace(&mut has_failed_to_forward, error.is_some());
             *self.health.forwarding_error.lock() = error.filter(|_| has_failed_before);
-            sleep(INTERVAL).await;
+            pause.await;
         }
     }
 
