@@ -94,6 +94,9 @@ func (r *run) attempts(m *member) (cheap, native []attempt) {
 	web := r.web(guest)
 	connection := r.etcd(r.monitors.ctx, guest).ActiveConnection()
 	for _, words := range forbiddenRequests() {
+		if words[0] == "Attest" && !r.plan.auditing {
+			continue
+		}
 		request := words[2:]
 		add := func(to *[]attempt, api string, send func(context.Context) error) {
 			*to = append(*to, attempt{fmt.Sprint(words[0], " through ", api, " ", request), send})

@@ -6,8 +6,9 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 )
 
@@ -43,7 +44,7 @@ func (r *run) prints(word string, arguments ...string) verification {
 	return func() error {
 		for _, m := range r.members {
 			printed, err := r.user("admin").at(m).cli(r.t.Context(), arguments...)
-			if !regexp.MustCompile(`\b` + word + `\b`).MatchString(printed) {
+			if !slices.Contains(strings.Fields(printed), word) {
 				return fmt.Errorf("%q at %v prints %q without %q (%v)", arguments, m, printed, word, err)
 			}
 		}
@@ -52,10 +53,12 @@ func (r *run) prints(word string, arguments ...string) verification {
 }
 
 func changeSetting(r *run, s scene) (verification, error) {
-	name := []string{"election_timeout_ms", "leases_max", "lease_keys_max"}[s.variant%3]
-	value := fmt.Sprint(1000 + s.variant/3)
+	name, value := "leases_max", fmt.Sprint(10_000+s.variant)
+	if s.variant%2 == 0 {
+		name, value = "heartbeat_interval_ms", fmt.Sprint(50+s.variant/10, "ms")
+	}
 	_, err := r.cli("settings", "set", name, value)
-	return r.prints(value, "settings", "get", name, "-o", "json"), err
+	return r.prints(value, "settings", "get", name, "-o", "plain"), err
 }
 
 func changeQuota(r *run, s scene) (verification, error) {
