@@ -11,7 +11,7 @@ SHELL := /bin/bash
 # outside the checkout, which scripts rely on. CARGO_TARGET_DIR overrides both directories.
 RELEASE_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),$(HOME)/.cache/raftkv/target))
 export CARGO_TARGET_DIR := $(abspath $(or $(CARGO_TARGET_DIR),target))
-RELEASE_TARGETS := build build-optimized build-compare build-kubernetes-load test-conformance test-ecosystem test-kubernetes test-robustness test-upgrade test-long sim model bench \
+RELEASE_TARGETS := build build-optimized build-compare build-kubernetes-load test-conformance test-ecosystem test-kubernetes test-robustness test-power-loss test-upgrade test-long sim model bench \
 	instructions record-instructions deb tarball test-deploy image test-containers check-packages
 $(RELEASE_TARGETS): export CARGO_TARGET_DIR := $(RELEASE_TARGET_DIR)
 
@@ -29,7 +29,7 @@ BOOT := --locked --release --manifest-path boot/Cargo.toml --target-dir $(BOOT_T
 IS_X86_64 := $(filter x86_64,$(shell uname -m))
 
 .PHONY: $(RELEASE_TARGETS) help setup toolchain packaging build-dev demo boot boot-demo boot-run boot-check \
-	test test-tools test-all test-page test-metrics test-runbooks test-power-loss mutants fuzz lint check check-api \
+	test test-tools test-all test-page test-metrics test-runbooks mutants fuzz lint check check-api \
 	check-advisories book chart fmt clean
 
 ##@ Start here
@@ -89,7 +89,7 @@ lint: toolchain ## Check formatting, lints, rustdoc, dependencies, scripts and w
 	npm --prefix raftkv/tests/page run check --silent
 	cargo fmt --all --check
 	shellcheck .ci/run scripts/{chart,check-packages,demo-tour,fuzz,image,licenses,optimize,package,setup} \
-		scripts/{test,test-conformance,test-judge,test-robustness} raftkv/tests/faults/power_loss/init
+		scripts/{test,test-conformance,test-judge,test-robustness} testbed/world/guest/{init,install}
 	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache --config 'src = []' scripts/check-api scripts/manual docs/examples raftkv/tests/deployment/containers raftkv/tests/ecosystem
 	$(TOOLS)/python-lints/bin/mypy --strict --scripts-are-modules --cache-dir /dev/null scripts/check-api scripts/manual docs/examples
 	$(TOOLS)/actionlint/bin/actionlint .github/workflows/*.yml
@@ -128,15 +128,15 @@ test-page: build-dev ## Test the dashboard in a browser
 	@scripts/setup page browser
 	npm --prefix raftkv/tests/page test --silent
 
-test-metrics: build-dev ## Test the alerts and the Grafana dashboard with a real Prometheus
-	@scripts/setup prometheus strace mount
+test-metrics: build-dev ## Test the alerts and the Grafana dashboard with Prometheus (needs Go and root)
+	@scripts/setup prometheus testbed
 	cargo test --locked --workspace --test integration -- --include-ignored monitoring::
 
-test-runbooks: build-dev ## Run the manual's procedures on Debian machines (needs root; ONLY)
+test-runbooks: build-dev ## Run the manual's procedures on Debian machines (needs Go and root; ONLY)
 	@scripts/setup runbooks
 	python3 -B raftkv/tests/ecosystem/run.py runbooks "$(CARGO_TARGET_DIR)/debug" $(ONLY)
 
-test-deploy: deb ## Run `make test-runbooks` with the release build (needs root; ONLY)
+test-deploy: deb ## Run `make test-runbooks` with the release build (needs Go and root; ONLY)
 	@scripts/setup runbooks
 	python3 -B raftkv/tests/ecosystem/run.py runbooks "$(CARGO_TARGET_DIR)/release" $(ONLY)
 
@@ -170,14 +170,17 @@ test-long: build $(if $(IS_X86_64),boot-demo) ## Run the tests that take minutes
 	$(RELEASE_TESTS) --ignored --nocapture a_hundred_thousand_times
 
 MINUTES ?= 10
-test-robustness: build ## Torture the product for MINUTES minutes, and run etcd's judge (needs Go and root)
+test-robustness: build ## Run the torture test and etcd's judge, for about twice MINUTES minutes (needs Go and root)
 	@scripts/setup etcd released
-	scripts/test-robustness "$(CARGO_TARGET_DIR)/release" -seconds $$((60 * $(MINUTES))) -leases 100000
+	scripts/test-robustness "$(CARGO_TARGET_DIR)/release" -seconds $$((60 * $(MINUTES))) -leases 100000 -restores 1000
+	@# Only nodes that keep running can show a creep.
+	scripts/test-robustness "$(CARGO_TARGET_DIR)/release" -test.run Torture -steps $$((2 * $(MINUTES))) \
+		-faults 'partition|pause|slow' -actions 'change|rollback|snapshot|transfer'
 	scripts/test-judge "$(CARGO_TARGET_DIR)/release" -seconds $$((30 * $(MINUTES)))
 
-test-power-loss: build-dev ## Cut a node's power in QEMU and check its acknowledged writes (needs Debian)
+test-power-loss: build ## Cut a node's power and limit its memory in QEMU (needs Debian, Go and root)
 	@scripts/setup guest
-	cargo test --locked --workspace --test integration -- --ignored --nocapture --test-threads 1 power_loss::
+	$(RELEASE_TESTS) --ignored --test-threads 1 faults::guest::
 
 SEEDS ?= 1000
 sim: toolchain ## Simulate SEEDS seeds from SEED or a random seed; SEED alone traces one seed

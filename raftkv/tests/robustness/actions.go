@@ -99,7 +99,7 @@ func rollBack(option string) func(*run, scene) (verification, error) {
 		}
 		return func() error {
 			if keys := oneLine(r.insist("scan", "--prefix", prefix, "-o", "plain")); keys != prefix+"changed good" {
-				r.violate(falseSuccess, "the rollback has exited with 0, but has left %q", keys)
+				r.violate(falseSuccess, "the rollback with %s has exited with 0, but has left %q", option, keys)
 			}
 			return nil
 		}, nil

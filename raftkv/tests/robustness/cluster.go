@@ -214,10 +214,10 @@ func (c *cluster) eventually(what string, condition func() bool) {
 	c.await(what, func() error { return unless(condition(), "it has not happened") })
 }
 
-// giveUp ends the test after a violation. The test fails unless the violation is known.
+// giveUp ends the test after a violation. It fails even if that is known, because the history remains unchecked.
 func (c *cluster) giveUp(broken rule, format string, arguments ...any) {
 	c.violate(broken, format, arguments...)
-	c.t.Skip("the run cannot continue: " + fmt.Sprintf(format, arguments...))
+	c.t.Fatal("the run cannot continue: " + fmt.Sprintf(format, arguments...))
 }
 
 func (c *cluster) must(output string, err error) string {

@@ -160,11 +160,16 @@ func onFiles(relative bed.Fault) injector {
 		}
 		r.check(bed.Strike(fault))
 		return func() {
-			if setAside, _ := filepath.Glob(s.victim.data("damaged-*")); len(setAside) == 0 {
+			if !s.victim.hasStartedRepair() {
 				loseDisk(r, s)()
 			}
 		}
 	}
+}
+
+func (m *member) hasStartedRepair() bool {
+	setAside, _ := filepath.Glob(m.data("damaged-*"))
+	return len(setAside) > 0
 }
 
 func crash(r *run, s scene) remedy {

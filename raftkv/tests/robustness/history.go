@@ -96,6 +96,7 @@ func (h *history) last() (revision int64) {
 	return revision
 }
 
+// record times a request, which fills in its response.
 func (h *history) record(o operation, request func(*operation) error) operation {
 	o.called = time.Now()
 	o.failure = request(&o)

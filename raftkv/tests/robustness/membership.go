@@ -78,7 +78,7 @@ func addMember(r *run, _ scene) (verification, error) {
 	}
 	if !r.mayStall.Load() {
 		if err := retry(patience, isVoter); err != nil {
-			r.violate(neverFinishes, "%v", err)
+			r.violate(joinStalls, "%v", err)
 		}
 	}
 	return isVoter, nil
@@ -99,4 +99,8 @@ func (r *run) upgradeOne() (wasOld bool) {
 	r.start(m)
 	r.recover()
 	return true
+}
+
+func (c *cluster) hasOldMember() bool {
+	return slices.ContainsFunc(c.members, func(m *member) bool { return m.isOld.Load() })
 }

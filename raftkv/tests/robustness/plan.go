@@ -72,7 +72,7 @@ func newPlan(seed uint64, steps int, faultNames, actionNames *regexp.Regexp) pla
 		if s.action.name == "" || !s.action.isExclusive && random.IntN(5) > 0 {
 			s.fault = pick(random, possibleFaults...)
 		}
-		if s.fault.scope >= ofLink {
+		if s.fault.scope >= ofLink || s.fault.inject == nil {
 			s.victims = s.victims[:1]
 		}
 		if !often() {

@@ -152,10 +152,10 @@ func (r *run) compareRestored(recorded *model, printed string, admin user) (revi
 	return revision, true
 }
 
-// compareStates allows for leases that have expired since the copy was made.
+// compareStates allows for short leases that have expired since the copy was made.
 func compareStates(copied, original []pair) error {
 	for _, p := range original {
-		if p.lease == 0 && !slices.Contains(copied, p) {
+		if (p.lease == 0 || p.lease == secretLease) && !slices.Contains(copied, p) {
 			return fmt.Errorf("%+v is missing", p)
 		}
 	}
@@ -186,6 +186,7 @@ func restoreCluster(r *run, s scene) (verification, error) {
 	}
 	r.startAll()
 	r.compareRestored(recorded, printed, r.user("admin"))
+	r.forgetSteps()
 	r.beginHistory()
 	if r.traffic.first <= recorded.last() {
 		r.violate(wrongRestore, "revision %d is used again after the restore", r.traffic.first)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"os/exec"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -118,6 +119,7 @@ func (r *run) perform(s step) {
 		victims = append(victims, ordered[position])
 	}
 	r.beginStep(s.fault.name, s.action.name)
+	r.hasVictimLed.Store(slices.Contains(s.victims, 0))
 	r.note("%v: %v, while %v leads", s, victims, ordered[0])
 
 	var remedies []remedy

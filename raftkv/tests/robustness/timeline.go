@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -19,6 +20,8 @@ const (
 	clientStranded rule = "progress/stranded"
 	nodeExits      rule = "progress/exit"
 	neverFinishes  rule = "progress/deadline"
+	joinStalls     rule = "progress/join"
+	watchEnds      rule = "progress/watch"
 	faultUnnamed   rule = "truth/unnamed"
 	wrongBlame     rule = "truth/blame"
 	falseOK        rule = "truth/ok"
@@ -34,8 +37,10 @@ const (
 type violation struct {
 	rule    rule
 	message string
-	// during has the names of the current fault and action, and after has those of all steps so far.
+	// during has the names of the current fault and action, and after has those of all steps since the last restore.
 	during, after []string
+	// A victim of the fault has been the leader during the step.
+	hasVictimLed bool
 }
 
 // timeline records what the test has done, and what went wrong.
@@ -45,8 +50,9 @@ type timeline struct {
 	lines         []string
 	violations    []violation
 	during, after []string
+	hasVictimLed  atomic.Bool
 	// A lasting violation is reported once in each step.
-	reported []rule
+	reported []string
 }
 
 // note uses the same clock and zone as the logs of the nodes.
@@ -63,14 +69,23 @@ func (l *timeline) beginStep(names ...string) {
 	defer l.mutex.Unlock()
 	l.during, l.reported = names, nil
 	l.after = append(l.after, names...)
+	l.hasVictimLed.Store(false)
+}
+
+// forgetSteps keeps the faults of a lost cluster from excusing its successor.
+func (l *timeline) forgetSteps() {
+	l.mutex.Lock()
+	defer l.mutex.Unlock()
+	l.after = slices.Clone(l.during)
 }
 
 func (l *timeline) violate(broken rule, format string, arguments ...any) {
 	l.mutex.Lock()
-	v := violation{broken, fmt.Sprintf(format, arguments...), l.during, l.after}
-	isNew := !slices.Contains(l.reported, broken)
+	v := violation{broken, fmt.Sprintf(format, arguments...), l.during, l.after, l.hasVictimLed.Load()}
+	label := v.label()
+	isNew := !slices.Contains(l.reported, label)
 	if isNew {
-		l.reported = append(l.reported, broken)
+		l.reported = append(l.reported, label)
 		l.violations = append(l.violations, v)
 	}
 	l.mutex.Unlock()
@@ -91,12 +106,14 @@ func (l *timeline) String() string {
 	return strings.Join(l.lines, "\n")
 }
 
-func (v violation) String() string {
+func (v violation) label() string {
 	if known := v.known(); known != nil {
-		return fmt.Sprintf("KNOWN %s (issue %d, %s): %s", v.rule, known.issue, known.name, v.message)
+		return fmt.Sprintf("KNOWN %s (issue %d, %s)", v.rule, known.issue, known.name)
 	}
-	return fmt.Sprintf("VIOLATION %s: %s", v.rule, v.message)
+	return fmt.Sprint("VIOLATION ", v.rule)
 }
+
+func (v violation) String() string { return v.label() + ": " + v.message }
 
 // streaks measures for how long conditions have held without interruption.
 type streaks map[string]time.Time

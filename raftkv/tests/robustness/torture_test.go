@@ -50,8 +50,8 @@ func torture(t *testing.T, seed uint64) {
 	l.named *= time.Duration(*slowness)
 	l.restores = *restores
 	if !t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { startRun(t, p, l).execute() }) {
-		t.Logf("to repeat it: scripts/test-robustness %s -test.run Torture -seeds %d -steps %d -slowness %d -faults '%s' -actions '%s'",
-			program(""), seed, *steps, *slowness, *faultNames, *actionNames)
+		t.Logf("to repeat it: scripts/test-robustness %s -test.run Torture -seeds %d -steps %d -restores %d -slowness %d -faults '%s' -actions '%s'",
+			program(""), seed, *steps, *restores, *slowness, *faultNames, *actionNames)
 	}
 }
 

@@ -41,8 +41,6 @@ type traffic struct {
 	notifications atomic.Int64
 }
 
-// repeat calls step until the context is canceled, with a pause before each call.
-
 // startTraffic uses one client for all members, and one for each single member.
 func startTraffic(c *cluster, h *history, compacts bool) *traffic {
 	t := &traffic{history: h, tasks: newTasks(c.t)}
@@ -62,7 +60,7 @@ func startTraffic(c *cluster, h *history, compacts bool) *traffic {
 		for _, prefix := range []string{objectPrefix, leasedPrefix, blobPrefix, dataPrefix} {
 			reached := new(atomic.Int64)
 			t.reached = append(t.reached, reached)
-			t.running.Go(func() { t.follow(t.ctx, client, prefix, reached) })
+			t.running.Go(func() { t.follow(t.ctx, c, client, prefix, reached) })
 		}
 	}
 	t.repeat(300*time.Millisecond, func(ctx context.Context) { t.writeBlob(ctx, all) })
@@ -94,8 +92,6 @@ func (t *traffic) awaitWatches(c *cluster) {
 		c.eventually("a watch to catch up", func() bool { return reached.Load() >= newest })
 	}
 }
-
-// record times a request, which fills in its response.
 
 var values atomic.Int64
 
@@ -235,14 +231,17 @@ func (t *traffic) compact(ctx context.Context, client *clientv3.Client) {
 }
 
 // follow watches a prefix until the context is canceled. After a compaction, it starts a new watch.
-func (t *traffic) follow(ctx context.Context, client *clientv3.Client, prefix string, reached *atomic.Int64) {
+// The last release also ends watches at a rate quota.
+func (t *traffic) follow(ctx context.Context, c *cluster, client *clientv3.Client, prefix string, reached *atomic.Int64) {
 	for ctx.Err() == nil {
 		w := &watch{prefix: prefix, from: max(t.first, t.last()-rand.N[int64](keptRevisions))}
 		t.update(func() { t.watches = append(t.watches, w) })
 		responses := client.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(w.from),
 			clientv3.WithPrevKV(), clientv3.WithFragment(), clientv3.WithProgressNotify())
 		for received := range responses {
-			if received.Err() == nil {
+			if err := received.Err(); err != nil && received.CompactRevision == 0 && ctx.Err() == nil && !c.hasOldMember() {
+				c.violate(watchEnds, "a watch of %s has ended: %v", prefix, err)
+			} else if err == nil {
 				w.responses = append(w.responses, response{eventsOf(received.Events), received.Header.Revision, time.Now()})
 				reached.Store(received.Header.Revision)
 				if received.IsProgressNotify() {
@@ -265,5 +264,3 @@ func wasFragmented(events []*clientv3.Event) bool {
 	}
 	return bytes > fragmentBytes
 }
-
-// startHistory records the changes of all keys with one watch, which must never end.

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"raftkv/testbed/nodes"
 )
 
 // verdict is the response of /raft/health. Its level is empty if the node has not responded.
@@ -48,6 +50,12 @@ func (r *run) watchVerdicts() *verdicts {
 			// A node that does not respond has no verdict.
 			_, _ = web.send(ctx, "GET", "/raft/health", "", &v)
 			all.add(observer, v)
+			var status nodes.Status
+			if observer.isSuspect.Load() {
+				if _, err := web.send(ctx, "GET", "/raft/status", "", &status); err == nil && status.Leader == status.Node {
+					r.hasVictimLed.Store(true)
+				}
+			}
 			for _, m := range r.members {
 				isBlamed := slices.ContainsFunc(v.Problems, func(p problem) bool { return p.names(m) && p.Level != "warning" })
 				isInnocent := !r.mayStall.Load() && !observer.isSuspect.Load() && !m.isSuspect.Load()
@@ -108,32 +116,33 @@ func (v *verdicts) isFull() bool {
 	return false
 }
 
-// checkNamed waits until every unaffected member has named each victim.
+// checkNamed waits until every unaffected member names each victim.
 func (r *run) checkNamed(f fault, victims []*member, began time.Time) {
 	deadline := began.Add(r.limits.named)
-	hasSaid := func(observer *member, isRight func(problem) bool) error {
+	says := func(observer *member, isRight func(problem) bool) error {
 		var last verdict
 		for _, o := range r.verdicts.between(began, deadline) {
-			if o.observer == observer {
-				if last = o.verdict; slices.ContainsFunc(o.Problems, isRight) {
-					return nil
-				}
+			if o.observer == observer && o.Level != "" {
+				last = o.verdict
 			}
 		}
-		return fmt.Errorf("%v says %v", observer, last)
+		return unless(slices.ContainsFunc(last.Problems, isRight), "%v says %v", observer, last)
 	}
 	isNamed := func(victim *member) error {
 		if f.scope == ofMajority {
-			return hasSaid(victim, func(p problem) bool { return p.Level == "failed" })
+			return says(victim, func(p problem) bool { return p.Level == "failed" })
 		}
 		isCulprit := func(p problem) bool {
 			return slices.ContainsFunc(r.members, func(m *member) bool {
 				return p.names(m) && (m == victim || f.scope == ofLink && m.isSuspect.Load())
 			})
 		}
-		// A node that has exited once has ended the fault itself, perhaps between two verdicts.
+		// A node that has set its damaged files aside has ended the fault itself.
+		if victim.hasStartedRepair() {
+			return nil
+		}
 		for _, observer := range r.members {
-			if err := hasSaid(observer, isCulprit); err != nil && !observer.isSuspect.Load() && victim.exits.Load() != 1 {
+			if err := says(observer, isCulprit); err != nil && !observer.isSuspect.Load() {
 				return err
 			}
 		}
@@ -149,8 +158,12 @@ func (r *run) checkNamed(f fault, victims []*member, began time.Time) {
 // checkCalm waits until all members and `raftkv-cli health` agree that nothing is wrong.
 func (r *run) checkCalm() {
 	healed := time.Now()
+	var noted sync.Once
 	if err := retry(r.limits.named, func() error {
 		if err := r.verdicts.areOK(r.members, healed); err != nil {
+			if time.Since(healed) > statedLimits.served {
+				noted.Do(func() { r.note("  %v", err) })
+			}
 			return err
 		}
 		_, err := r.cli("health", "--strict")
