@@ -89,7 +89,8 @@ async fn a_cluster_grows_replaces_every_node_and_shrinks_with_a_linearizable_his
 #[tokio::test(flavor = "multi_thread")]
 async fn the_issuer_outlasts_the_only_member_that_had_it() {
     let mut cluster = Cluster::start(1).await;
-    replace_first(&mut cluster, "n2", Kill::Never).await;
+    // The command is also killed once the new member is a voter, which is before the removal.
+    replace_first(&mut cluster, "n2", Kill::CommandBeforeTheJoin).await;
     cluster.grow("n3").await;
     cluster.sh("raftkv-cli member remove n2; ls out/n3/issuer.key");
 }

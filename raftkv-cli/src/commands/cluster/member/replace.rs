@@ -2,7 +2,7 @@
 //!
 //! The member list shows how far an earlier run of this command got. The promotion of the new
 //! member and the removal of the old member are a single membership change, so the number of voters
-//! stays constant, and the old member may be down.
+//! stays constant, and the old member may be down. Only the replacement of a single voter takes two changes.
 
 use super::add::{add_with_directory, check_directories};
 use super::change::{apply, names, show};
@@ -74,7 +74,10 @@ pub(super) async fn run(arguments: ReplaceArguments, globals: &Globals) -> Resul
             ));
             return if arguments.dry_run { Ok(()) } else { clean_up(&client, &arguments, globals).await };
         }
-        Ok(old) if is_voter || old.name == *name => {
+        Ok(old)
+            if old.name == *name
+                || (is_voter && !replacement_record::exists(&client, &arguments.old, name).await?) =>
+        {
             return Err(Failure::usage(format!("{name} is already a member, so it cannot replace a member"))
                 .with_next(format!("choose a new name, or run raftkv-cli member remove {}", old.name)));
         }
@@ -143,6 +146,7 @@ async fn dry_run(
     globals: &Globals,
 ) -> Result<(), Failure> {
     let edit = match new {
+        Some(promoted) if promoted.kind == "voter" => MemberEdit::Remove(old.id),
         Some(learner) => MemberEdit::Remove(learner.id),
         None => MemberEdit::Add(new_member(&arguments.new, arguments.client.clone().zip(arguments.peer.clone()))),
     };
