@@ -73,7 +73,7 @@ func transferLeader(r *run, s scene) (verification, error) {
 	before, _ := target.Status()
 	_, err := r.cli("leader", "transfer", target.Name())
 	after, failure := target.Status()
-	hasLed := before.Leader == before.Node || after.Leader == after.Node || after.Leader == 0 || after.Term > before.Term+1
+	hasLed := before.Leader == before.Node || after.Leader == after.Node || after.Leader == 0 && after.Term > before.Term || after.Term > before.Term+1
 	return func() error { return unless(failure != nil || hasLed, "its target has the status %+v", after) }, err
 }
 
@@ -88,7 +88,7 @@ func rollBack(option string) func(*run, scene) (verification, error) {
 			return nil, err
 		}
 		if option == "--at" {
-			time.Sleep(datingError)
+			time.Sleep(slowed(datingError))
 			point = time.Now().Format(time.RFC3339Nano)
 		}
 		for _, command := range [][]string{{"put", prefix + "changed", "bad"}, {"put", prefix + "added", "bad"},

@@ -205,7 +205,12 @@ func (c *cluster) fromLeader() []*member {
 
 // await ends the test if an attempt does not succeed in time.
 func (c *cluster) await(what string, attempt func() error) {
-	if err := retry(patience, attempt); err != nil {
+	err := retry(statedLimits.served, attempt)
+	if err != nil {
+		c.note("  waiting for %s: %.300v", what, err)
+		err = retry(patience-statedLimits.served, attempt)
+	}
+	if err != nil {
 		c.giveUp(neverFinishes, "still waiting for %s after %v: %v", what, patience, err)
 	}
 }

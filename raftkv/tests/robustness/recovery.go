@@ -108,10 +108,10 @@ func (r *run) checkRecovery(recorded *model, reported []time.Time) (restorable [
 // checkDate checks that a revision was the latest at about this time.
 func (m *model) checkDate(revision int64, at time.Time) error {
 	for _, o := range m.operations {
-		if !o.failed && o.revision > revision && at.Sub(o.returned) > datingError {
+		if !o.failed && o.revision > revision && at.Sub(o.returned) > slowed(datingError) {
 			return fmt.Errorf("revision %d was known %v earlier", o.revision, at.Sub(o.returned))
 		}
-		if applied := m.appliedAt(o); applied != 0 && applied <= revision && o.called.Sub(at) > datingError {
+		if applied := m.appliedAt(o); applied != 0 && applied <= revision && o.called.Sub(at) > slowed(datingError) {
 			return fmt.Errorf("revision %d was requested %v later", applied, o.called.Sub(at))
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"flag"
 	"os/exec"
 	"slices"
 	"sync/atomic"
@@ -27,6 +28,10 @@ type limits struct {
 }
 
 var statedLimits = limits{served: 10 * time.Second, named: 30 * time.Second, memoryBytes: memoryMiB << 20, restores: 3}
+
+var slowness = flag.Int("slowness", 1, "a factor for time limits and the pauses of clients, for a development build or a busy machine")
+
+func slowed(duration time.Duration) time.Duration { return duration * time.Duration(*slowness) }
 
 // run executes a plan.
 type run struct {

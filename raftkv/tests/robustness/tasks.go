@@ -41,9 +41,10 @@ func (t *tasks) repeat(pause time.Duration, step func(context.Context)) {
 	})
 }
 
-// overlap is like repeat, but a call that hangs does not delay the next call.
+// overlap is like repeat, but a call that hangs does not delay the next call. Such a load does not adapt
+// to slow nodes by itself.
 func (t *tasks) overlap(pause time.Duration, step func(context.Context)) {
-	t.repeat(pause, func(context.Context) { t.running.Go(func() { t.attempt(step) }) })
+	t.repeat(slowed(pause), func(context.Context) { t.running.Go(func() { t.attempt(step) }) })
 }
 
 func (t *tasks) attempt(step func(context.Context)) {

@@ -20,7 +20,6 @@ var (
 	faultNames  = flag.String("faults", "", "a regular expression that selects the faults")
 	actionNames = flag.String("actions", "", "a regular expression that selects the actions")
 	restores    = flag.Int("restores", statedLimits.restores, "how many of the times that were reported as backed up to restore")
-	slowness    = flag.Int("slowness", 1, "a factor for the time limits, for a development build or a busy machine")
 	dryRun      = flag.Bool("dry-run", false, "print the plans instead of running them")
 )
 
@@ -46,8 +45,8 @@ func torture(t *testing.T, seed uint64) {
 		return
 	}
 	l := statedLimits
-	l.served *= time.Duration(*slowness)
-	l.named *= time.Duration(*slowness)
+	l.served = slowed(l.served)
+	l.named = slowed(l.named)
 	l.restores = *restores
 	if !t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { startRun(t, p, l).execute() }) {
 		t.Logf("to repeat it: scripts/test-robustness %s -test.run Torture -seeds %d -steps %d -restores %d -slowness %d -faults '%s' -actions '%s'",

@@ -51,7 +51,7 @@ func startTraffic(c *cluster, h *history, compacts bool) *traffic {
 	}
 	for _, client := range clients {
 		for range 2 {
-			t.repeat(time.Duration(len(clients))*15*time.Millisecond, t.updater(client))
+			t.repeat(time.Duration(len(clients))*slowed(15*time.Millisecond), t.updater(client))
 		}
 		t.repeat(300*time.Millisecond, func(ctx context.Context) { t.listInPages(ctx, client) })
 		t.repeat(time.Second, func(ctx context.Context) { t.useLease(ctx, client) })
