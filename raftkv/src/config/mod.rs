@@ -295,6 +295,16 @@ impl Default for TlsConfig {
     }
 }
 
+impl StorageConfig {
+    /// The retained size includes up to six segments that a compaction cannot free. If those alone exceeded it,
+    /// the node would keep flushing its state into tiny files, and would retain no entries for its followers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn log_segment_bytes(&self) -> u64 {
+        (self.log_segment_mib << 20).min((self.log_retained_mib << 20) / 8)
+    }
+}
+
 impl Default for StorageConfig {
     fn default() -> Self {
         StorageConfig { log_segment_mib: 64, log_retained_mib: 512, block_cache_mib: 256, write_buffer_mib: 64 }

@@ -33,7 +33,7 @@ pub fn disk_reserve_min(config: &Configuration, volume_bytes: u64, state_bytes: 
 #[must_use]
 pub fn disk_space(config: &Configuration, is_stopped: bool) -> Option<(u64, u64)> {
     let volume = config.volume();
-    let found = is_stopped.then(|| volume.find_limit(config.storage.log_segment_mib << 20)).flatten();
+    let found = is_stopped.then(|| volume.find_limit(config.storage.log_segment_bytes())).flatten();
     let limit_mib = found.map(|bytes| bytes >> 20).into_iter().chain(config.resources.volume_mib).min();
     let space = DataVolume::new(volume.data_dir(), limit_mib).space_for("")?;
     Some((space.free_bytes, space.total_bytes))

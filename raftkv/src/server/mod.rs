@@ -246,7 +246,7 @@ fn is_recorded(result: std::io::Result<()>) -> bool {
 
 /// Makes the space of the ballast available, unless another process is using the data directory.
 async fn prepare_volume(config: &Configuration) {
-    let (volume, segment_bytes) = (config.volume(), config.storage.log_segment_mib << 20);
+    let (volume, segment_bytes) = (config.volume(), config.storage.log_segment_bytes());
     blocking(move || {
         if DataDirectory::check_unused(volume.data_dir()).is_ok() {
             volume.prepare_start(segment_bytes);

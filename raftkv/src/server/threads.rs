@@ -142,7 +142,7 @@ pub(super) fn start(
     threads.push(failures.spawn("space", sample)?);
     let disk = DiskThread {
         volume: config.volume(),
-        segment_bytes: config.storage.log_segment_mib << 20,
+        segment_bytes: config.storage.log_segment_bytes(),
         reserve_bytes: config.resources.disk_reserve_mib.map(|mib| mib << 20),
         shared: shared.clone(),
         driver: server.inbox.clone(),

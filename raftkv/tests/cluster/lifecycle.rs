@@ -72,6 +72,16 @@ async fn a_write_through_any_node_is_read_through_any_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_empty_log_fits_a_retained_size_that_is_no_larger_than_a_segment() {
+    let mut cluster = Cluster::provision(1);
+    cluster.nodes[0].set_storage("log_segment_mib", 4);
+    cluster.nodes[0].set_storage("log_retained_mib", 4);
+    cluster.start_all().await;
+    let log_bytes = cluster.nodes[0].status().await.unwrap().log_bytes;
+    assert!(log_bytes < 4 << 20, "{log_bytes}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_follower_too_far_behind_gets_a_snapshot() {
     let mut cluster = Cluster::provision(3);
     for node in &mut cluster.nodes {

@@ -174,7 +174,7 @@ impl Storage {
         if !state.exists() || !holds_log(&RealDisk::read_only(&wal)).unwrap_or(false) {
             return Err(empty());
         }
-        let segment_bytes = config.storage.log_segment_mib << 20;
+        let segment_bytes = config.storage.log_segment_bytes();
         let log_config = LogConfig { segment_bytes, preparation: Preparation::Inline, ..LogConfig::default() };
         let (mut log, found) = SegmentedLog::open(&wal, log_config).map_err(StartError::from)?;
         let bootstrap = Bootstrap { cluster: config.cluster.id.clone(), membership: config.membership() };

@@ -166,7 +166,7 @@ impl NodeStorage for DataDirectoryStorage<'_> {
     }
 
     fn open_log(&self) -> Result<(SegmentedLog, RecoveredLog), StartError> {
-        let config = LogConfig { segment_bytes: self.config.storage.log_segment_mib << 20, ..LogConfig::default() };
+        let config = LogConfig { segment_bytes: self.config.storage.log_segment_bytes(), ..LogConfig::default() };
         Ok(SegmentedLog::open(&self.log_path(), config)?)
     }
 

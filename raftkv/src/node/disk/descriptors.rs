@@ -32,7 +32,7 @@ impl Descriptors {
     /// Divides the current limit of this process.
     pub(crate) fn of_process(storage: &StorageConfig) -> Descriptors {
         // The log may grow to twice its size while a follower catches up.
-        let segments = 2 * storage.log_retained_mib / storage.log_segment_mib + SPARE_SEGMENTS;
+        let segments = 2 * (storage.log_retained_mib << 20) / storage.log_segment_bytes() + SPARE_SEGMENTS;
         Descriptors::divide(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX), segments)
     }
 
