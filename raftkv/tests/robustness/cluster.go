@@ -63,7 +63,7 @@ type member struct {
 	node  *nodes.Node
 }
 
-func program(name string) string { return filepath.Join(os.Getenv("RAFTKV_PROGRAMS"), name) }
+func program(name string) string { return filepath.Join(os.Getenv("TESTED_PROGRAMS"), name) }
 
 // prepareCluster returns a cluster without nodes. If the test fails, its directory with the logs remains.
 func prepareCluster(t *testing.T) *cluster {

@@ -50,6 +50,8 @@ func (r *run) probe(api string, m *member, attempt func(ctx context.Context, key
 		observers = []*member{m}
 	}
 	var wasServed atomic.Bool
+	lastServed := new(atomic.Int64)
+	r.traffic.lastServed = append(r.traffic.lastServed, lastServed)
 	var failure atomic.Value
 	failure.Store("no response")
 	r.traffic.overlap(probeInterval, func(ctx context.Context) {
@@ -58,6 +60,7 @@ func (r *run) probe(api string, m *member, attempt func(ctx context.Context, key
 		} else {
 			failure.Store("no response")
 			wasServed.Store(true)
+			lastServed.Store(time.Now().UnixNano())
 		}
 	})
 	seen := streaks{}
@@ -76,4 +79,14 @@ func (r *run) probe(api string, m *member, attempt func(ctx context.Context, key
 			r.violate(falseOK, "the verdict is ok, but %s has not been served for %v: %.300s", name, r.limits.served, failure.Load())
 		}
 	})
+}
+
+// awaitProbes waits until each probe has been served again, and its check has noticed that.
+func (r *run) awaitProbes() {
+	for range 2 {
+		began := time.Now().UnixNano()
+		for _, last := range r.traffic.lastServed {
+			r.eventually("a probe to be served", func() bool { return last.Load() > began })
+		}
+	}
 }

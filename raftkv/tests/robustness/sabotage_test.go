@@ -23,6 +23,7 @@ func TestEveryCheckCanFail(t *testing.T) {
 		}
 		if repair != nil {
 			repair()
+			r.awaitProbes()
 		}
 		r.timeline.mutex.Lock()
 		defer r.timeline.mutex.Unlock()

@@ -36,6 +36,8 @@ type traffic struct {
 	blobs           int
 	// For each watched prefix of each client, the newest revision in a response.
 	reached []*atomic.Int64
+	// For each probe, the time of its latest success.
+	lastServed []*atomic.Int64
 	// The number of watch responses that have arrived in fragments.
 	fragmented    atomic.Int64
 	notifications atomic.Int64
