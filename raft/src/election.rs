@@ -31,6 +31,9 @@ impl Core {
             return;
         }
         self.is_leader_unreachable = true;
+        if self.is_reluctant {
+            return;
+        }
         // All followers notice the broken link at the same time, so jitter spreads out their
         // elections.
         let jitter = self.config.heartbeat_interval / 1000 * self.random.below(1000) as u32;

@@ -40,6 +40,8 @@ struct Transfer {
     until: Instant,
     /// Whether the target has been asked to start an election since the last heartbeat.
     asked: bool,
+    /// Whether the target is asked even if it lacks entries.
+    is_forced: bool,
 }
 
 /// State of a leader.
@@ -303,7 +305,8 @@ impl Leader {
         if self.transfer.is_some_and(|transfer| transfer.target == target) {
             return Ok(target);
         }
-        self.transfer = Some(Transfer { target, until: core.now + core.config.election_timeout, asked: false });
+        self.transfer =
+            Some(Transfer { target, until: core.now + core.config.election_timeout, asked: false, is_forced: false });
         core.reads.refuse_all(core.hard_state.term, actions);
         self.send_to(core, target, actions);
         self.advance_transfer(core, actions);
@@ -312,6 +315,12 @@ impl Leader {
 
     pub(crate) fn abandon_transfer(&mut self) {
         self.transfer = None;
+    }
+
+    pub(crate) fn force_transfer(&mut self) {
+        if let Some(transfer) = &mut self.transfer {
+            transfer.is_forced = true;
+        }
     }
 
     /// Returns the target of a pending transfer.
@@ -334,7 +343,7 @@ impl Leader {
     fn advance_transfer(&mut self, core: &Core, actions: &mut Actions) {
         let Some(transfer) = self.transfer else { return };
         let caught_up = self.progress(transfer.target).is_some_and(|it| it.matched == core.log.last_index());
-        if caught_up && !transfer.asked {
+        if (caught_up || transfer.is_forced) && !transfer.asked {
             self.transfer = Some(Transfer { asked: true, ..transfer });
             self.lease.give_up();
             core.send(transfer.target, Body::TimeoutNow, actions);

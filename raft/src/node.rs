@@ -111,6 +111,21 @@ impl Node {
         }
     }
 
+    /// Stops waiting for the target of a transfer to receive the whole log. The usual rules of an election
+    /// still protect the committed entries.
+    #[doc(hidden)]
+    pub fn force_transfer(&mut self) {
+        if let RoleState::Leader(leader) = &mut self.role {
+            leader.force_transfer();
+        }
+    }
+
+    /// Makes this node wait for one more election timeout than the other voters before it starts an election.
+    #[doc(hidden)]
+    pub fn set_reluctant(&mut self, is_reluctant: bool) {
+        self.core.is_reluctant = is_reluctant;
+    }
+
     /// Sets the payload of the first entry of this term, in case this node wins the election that
     /// it is in. The bytes are opaque, and do not affect any decision. For example, a driver may
     /// put signed votes there. This method has no effect unless the role is [`Role::Candidate`],

@@ -46,6 +46,8 @@ pub(crate) struct Core {
     /// its own log is newer. Other nodes then count it as a voter, even if its own membership does
     /// not, and they may be unable to win an election without it. See [`Core::may_campaign`].
     pub(crate) is_needed: bool,
+    /// Whether this node lets the other voters start an election first.
+    pub(crate) is_reluctant: bool,
     /// The time at which this node starts an election, if it hears from no leader.
     pub(crate) election_at: Instant,
     /// The time at which the leader was last heard. Elections by others are ignored until an
@@ -94,6 +96,7 @@ impl Core {
             snapshot: SnapshotReceiver::default(),
             vote_owed: None,
             is_needed: false,
+            is_reluctant: false,
             election_at: now,
             leader_heard_at: now,
             is_leader_unreachable: false,
@@ -137,7 +140,8 @@ impl Core {
         let timeout = self.election_timeout();
         let nanos = u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX).max(1);
         let random_part = core::time::Duration::from_nanos(self.random.below(nanos));
-        self.election_at = self.now + timeout + random_part;
+        let head_start = if self.is_reluctant { timeout } else { core::time::Duration::ZERO };
+        self.election_at = self.now + timeout + random_part + head_start;
     }
 
     /// Returns whether a leader was heard less than an election timeout ago, so that elections by
