@@ -22,6 +22,7 @@ pub mod internal {
     pub use crate::format::{FORMAT_WITH_FORWARDING, FORMAT_WITH_OWNERS, FORMAT_WITH_SETTINGS, FORMAT_WITH_TIMES};
     pub use crate::payload::*;
     pub use crate::state::engine::disk_reads::DiskReads;
+    pub use crate::state::engine::rocks::ScrubPosition;
     pub use crate::state::outcome::{AppliedEntry, Outcome};
     pub use crate::state::read::timeline::{OldestTime, Timeline};
     pub use crate::state::tables::access::named_leases;

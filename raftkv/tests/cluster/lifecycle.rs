@@ -297,7 +297,7 @@ async fn a_port_in_use_is_named_before_anything_is_written() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_flushes_and_rocksdb_compactions_run_at_a_lower_priority() {
+async fn no_thread_that_requests_wait_for_has_a_lower_priority() {
     let cluster = Cluster::start(1).await;
     let tasks = format!("/proc/{}/task", cluster.nodes[0].child.as_ref().unwrap().id());
     let priority = |task: std::fs::DirEntry| {
@@ -309,11 +309,8 @@ async fn only_flushes_and_rocksdb_compactions_run_at_a_lower_priority() {
         let threads = std::fs::read_dir(&tasks).unwrap().filter_map(|task| priority(task.ok()?));
         threads.filter(|thread| thread.0 == name).map(|thread| thread.1).collect()
     };
-    let usual = getpriority_process(None).unwrap();
-    let lower = (usual + 6).min(19);
-    let background = ["raftkv-flush", "rocksdb:low", "rocksdb:high"].map(|name| (name, lower));
-    let others = ["raftkv-driver", "raftkv-log", "raftkv-apply", "raftkv-reads"].map(|name| (name, usual));
-    for (name, nice) in background.into_iter().chain(others) {
+    let nice = getpriority_process(None).unwrap();
+    for name in ["raftkv-flush", "rocksdb:low", "rocksdb:high", "raftkv-log", "raftkv-apply", "raftkv-reads"] {
         let has_priority = async || (priorities(name) == BTreeSet::from([nice])).then_some(());
         eventually(&format!("the nice value {nice} for {name}"), has_priority).await;
     }

@@ -348,7 +348,7 @@ fn write_current(directory: &Path, number: u64) -> Result<(), StoreError> {
     write_durably(directory, CURRENT, content.as_bytes()).map_err(io_error("write", &directory.join(CURRENT)))
 }
 
-fn current_number(directory: &Path) -> Result<u64, StoreError> {
+pub(super) fn current_number(directory: &Path) -> Result<u64, StoreError> {
     let path = directory.join(CURRENT);
     let text = match read_sealed(&path) {
         Ok(text) => text,

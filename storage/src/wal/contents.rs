@@ -6,6 +6,7 @@
 use super::segment::Segment;
 use raft::{EntryKind, HardState, LogIndex, LogPosition, LogRange, Term};
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// A record of entries on disk.
@@ -186,6 +187,16 @@ impl Contents {
     /// items are in the order of their writes.
     pub(super) fn oldest_segment(&self) -> Option<u64> {
         self.items.front().map(|item| item.segment.header.sequence)
+    }
+
+    /// Returns the numbers of the segments that have entries.
+    pub(super) fn segments(&self) -> Range<u64> {
+        self.oldest_segment().unwrap_or(0)..self.items.back().map_or(0, |item| item.segment.header.sequence + 1)
+    }
+
+    pub(super) fn last_item_of(&self, segment: u64) -> Option<RecordItem> {
+        let end = self.items.partition_point(|item| item.segment.header.sequence <= segment);
+        self.items.get(end.checked_sub(1)?).filter(|item| item.segment.header.sequence == segment).cloned()
     }
 
     /// The items of `range`, until the sum of their sizes reaches `bytes_max`. Returns at least one

@@ -91,6 +91,7 @@ mod scan;
 mod segment;
 
 use raft::{Entry, GroupId, HardState, LogIndex, LogPosition, LogRange, Term};
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -180,6 +181,7 @@ pub struct LogWrite {
 #[derive(Clone)]
 pub struct LogReader {
     inner: Arc<dyn ReadEntries>,
+    poisons: bool,
 }
 
 /// The implementation of a [`LogReader`].
@@ -190,12 +192,30 @@ pub trait ReadEntries: Send + Sync {
     ///
     /// See [`LogReader::entries`].
     fn entries(&self, range: LogRange, bytes_max: usize) -> Result<Vec<Entry>, LogError>;
+
+    /// See [`LogReader::without_poisoning`].
+    #[doc(hidden)]
+    fn try_entries(&self, range: LogRange, bytes_max: usize) -> Result<Vec<Entry>, LogError> {
+        self.entries(range, bytes_max)
+    }
+
+    /// See [`LogReader::scrub`].
+    #[doc(hidden)]
+    fn scrub(&self, _segment: u64) -> Result<(), LogError> {
+        Ok(())
+    }
+
+    /// See [`LogReader::segments`].
+    #[doc(hidden)]
+    fn segments(&self) -> Range<u64> {
+        0..0
+    }
 }
 
 impl LogReader {
     /// Creates a reader on top of `inner`.
     pub fn new(inner: Arc<dyn ReadEntries>) -> LogReader {
-        LogReader { inner }
+        LogReader { inner, poisons: true }
     }
 
     /// Returns entries from the start of `range`: at least one, and as many as fit in `bytes_max`
@@ -207,7 +227,27 @@ impl LogReader {
     /// [`LogError::Compacted`] and [`LogError::NotWritten`] if the first entry is not in the log.
     /// These do not affect the log. Any other error is a failure, and poisons it.
     pub fn entries(&self, range: LogRange, bytes_max: usize) -> Result<Vec<Entry>, LogError> {
-        self.inner.entries(range, bytes_max)
+        if self.poisons { self.inner.entries(range, bytes_max) } else { self.inner.try_entries(range, bytes_max) }
+    }
+
+    /// Returns a reader whose failures do not stop the log.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_poisoning(&self) -> LogReader {
+        LogReader { inner: self.inner.clone(), poisons: false }
+    }
+
+    /// Returns the numbers of the segments that have entries.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn segments(&self) -> Range<u64> {
+        self.inner.segments()
+    }
+
+    /// Verifies a segment, unless it has left the log. A failure does not stop the log.
+    #[doc(hidden)]
+    pub fn scrub(&self, segment: u64) -> Result<(), LogError> {
+        self.inner.scrub(segment)
     }
 }
 

@@ -1,13 +1,14 @@
 //! Reads entries while the log is being written. A lock protects the index, but not the files.
 
-use super::ReadEntries;
 use super::contents::{Contents, RecordItem};
 use super::error::{Damage, LogError};
 use super::format::{RECORD_HEADER_BYTES, RecordHeader, RecordKind, decode_entries};
+use super::{ReadEntries, scan};
 use bytes::Bytes;
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use raft::{Entry, LogRange};
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
@@ -111,14 +112,27 @@ fn read_item(item: &RecordItem) -> Result<Vec<Entry>, LogError> {
 
 impl ReadEntries for Shared {
     fn entries(&self, range: LogRange, bytes_max: usize) -> Result<Vec<Entry>, LogError> {
+        self.try_entries(range, bytes_max).inspect_err(|error| self.poison.record(error))
+    }
+
+    fn try_entries(&self, range: LogRange, bytes_max: usize) -> Result<Vec<Entry>, LogError> {
         self.poison.check()?;
         if range.is_empty() {
             return Ok(Vec::new());
         }
         // A segment may have been recycled during the first read. Then the entries are gone or
         // elsewhere, but nothing is damaged. So only the result of a second read counts.
-        self.read(range, bytes_max)
-            .or_else(|_| self.read(range, bytes_max))
-            .inspect_err(|error| self.poison.record(error))
+        self.read(range, bytes_max).or_else(|_| self.read(range, bytes_max))
+    }
+
+    fn scrub(&self, segment: u64) -> Result<(), LogError> {
+        let Some(last) = self.contents().last_item_of(segment) else { return Ok(()) };
+        let verified = scan::verify(&last.segment, last.offset + last.span);
+        // The segment may have been recycled meanwhile.
+        if self.segments().contains(&segment) { verified } else { Ok(()) }
+    }
+
+    fn segments(&self) -> Range<u64> {
+        self.contents().segments()
     }
 }

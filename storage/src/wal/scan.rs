@@ -2,11 +2,13 @@
 //! reads one window of the file at a time.
 
 use super::disk::DiskFile;
-use super::error::Damage;
-use super::format::{ALIGNMENT, FIRST_RECORD, RECORD_HEADER_BYTES, RecordHeader};
+use super::error::{Damage, LogError};
+use super::format::{ALIGNMENT, FILE_HEADER_BYTES, FIRST_RECORD, FileHeader, RECORD_HEADER_BYTES, RecordHeader};
 use super::segment::Segment;
 use raft::GroupId;
+use rustix::fs::{Advice, fadvise};
 use std::io;
+use std::num::NonZero;
 use std::sync::Arc;
 
 /// Bytes to read at a time. A larger record is read whole.
@@ -127,4 +129,22 @@ pub(super) fn tail(window: &mut Window, segment: &Segment, from: u64, last_write
 pub(super) fn later_write(segment: &Segment, last_write: u64) -> io::Result<Option<u64>> {
     let mut window = Window::new(Arc::clone(&segment.file))?;
     Ok(tail(&mut window, segment, FIRST_RECORD, last_write)?.later_write)
+}
+
+/// Verifies the header of a segment, and its records before `end`.
+pub(super) fn verify(segment: &Segment, end: u64) -> Result<(), LogError> {
+    let failed = |source| LogError::io("read", &segment.path, source);
+    let damaged = |offset, damage| LogError::Damaged { file: segment.path.clone(), offset, damage };
+    // The page cache would hide damage on the disk.
+    let _evicted = std::fs::File::open(&segment.path).map(|file| fadvise(file, 0, NonZero::new(end), Advice::DontNeed));
+    let mut header = [0; FILE_HEADER_BYTES];
+    segment.file.read_at(&mut header, 0).map_err(failed)?;
+    FileHeader::decode(&header).map_err(|_| damaged(0, Damage::SegmentHeader))?;
+    let mut window = Window::new(segment.file.clone()).map_err(failed)?;
+    let mut offset = FIRST_RECORD;
+    while offset < end {
+        let record = record_at(&mut window, segment.header.epoch, segment.header.group, offset).map_err(failed)?;
+        offset += record.map_err(|invalid| damaged(offset, invalid.damage))?.0.span();
+    }
+    Ok(())
 }

@@ -1,7 +1,9 @@
 //! Tests that an open log notices when its files are no longer the files in its directory.
 
 use super::support::{run, small_config};
-use raftkv_storage::wal::{LogStore, SegmentedLog};
+use raft::{LogIndex, LogRange};
+use raftkv_storage::wal::{LogError, LogStore, SegmentedLog};
+use std::os::unix::fs::FileExt;
 use std::process::Command;
 
 #[test]
@@ -47,4 +49,22 @@ fn recycled_segments_are_not_missed() {
             assert_eq!(log.find_displaced().unwrap(), None, "after entry {index}");
         }
     }
+}
+
+#[test]
+fn a_scrub_finds_damage_in_each_segment_without_stopping_the_log() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut log, _) = SegmentedLog::open(folder.path(), small_config()).unwrap();
+    (1..30).for_each(|index| log.write(&[run(1, index, 1, 5000)]).unwrap());
+    let reader = log.reader().without_poisoning();
+    assert!(reader.segments().count() > 2);
+    // The offsets are in the first entry, in the header of the file, and in its head record.
+    for (segment, offset) in reader.segments().zip([6000, 20, 4150].into_iter().cycle()) {
+        reader.scrub(segment).unwrap();
+        let file = std::fs::File::options().write(true).open(folder.path().join(format!("{segment:020}.wal")));
+        file.unwrap().write_all_at(b"rot", offset).unwrap();
+        assert!(matches!(reader.scrub(segment), Err(LogError::Damaged { .. })), "segment {segment}");
+    }
+    reader.entries(LogRange { first: LogIndex(1), last: LogIndex(1) }, 0).unwrap_err();
+    log.write(&[run(1, 30, 1, 100)]).unwrap();
 }

@@ -1,23 +1,26 @@
 //! The engine on disk: RocksDB (`database`) behind layers in memory, and the thread that flushes
 //! these layers.
 
-mod background;
 mod database;
 mod prefetch;
 
+pub use database::scrub::ScrubPosition;
 pub(in crate::state) use database::{Database, KeySpan};
 
 use super::layered::{Layered, LayeredBatch, LayeredCursor, LayeredSnapshot};
 use super::{Engine, EngineError, Table};
 use bytes::Bytes;
 use database::{Access, DatabaseCursor, DatabaseSnapshot};
+use parking_lot::Mutex;
 use prefetch::Prefetcher;
 use std::fmt;
+use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
 
 /// A node's RocksDB settings. They do not affect the stored data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,6 +112,8 @@ struct Shared {
     layered: Layered<Database>,
     /// Whether the active layer should be flushed too.
     is_flush_wanted: AtomicBool,
+    /// When the flush thread has begun its current step.
+    step_began: AssertUnwindSafe<Mutex<Option<Instant>>>,
 }
 
 impl RocksEngine {
@@ -173,15 +178,25 @@ impl RocksEngine {
         self.database().check_background_work().and(self.shared.layered.check())
     }
 
+    /// Returns how long the current step of a flush has taken so far. It does not wait for the disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn flush_wait(&self) -> Duration {
+        self.shared.step_began.lock().map_or(Duration::ZERO, |began| began.elapsed())
+    }
+
     pub(in crate::state) fn database(&self) -> &Database {
         self.shared.layered.base()
     }
 
     fn open_as(directory: &Path, options: &RocksOptions, access: &Access) -> Result<RocksEngine, EngineError> {
-        // RocksDB starts its threads when it opens a database.
-        let database = background::with_lower_priority(|| Database::open_as(directory, options, access))?;
+        let database = Database::open_as(directory, options, access)?;
         let layered = Layered::new(database, options.write_buffer_bytes.clamp(1 << 20, 1 << 30));
-        let shared = Arc::new(Shared { layered, is_flush_wanted: AtomicBool::new(false) });
+        let shared = Arc::new(Shared {
+            layered,
+            is_flush_wanted: AtomicBool::new(false),
+            step_began: AssertUnwindSafe::default(),
+        });
         let is_read_only = matches!(access, Access::ReadOnly);
         let flusher = (!is_read_only).then(|| {
             let ((wake, woken), shared) = (sync_channel(1), shared.clone());
@@ -205,14 +220,16 @@ impl RocksEngine {
 
 impl Shared {
     fn flush_when(&self, woken: &Receiver<()>) -> Result<(), EngineError> {
-        background::lower_priority();
         for () in woken {
+            *self.step_began.lock() = Some(Instant::now());
             if self.is_flush_wanted.swap(false, Ordering::SeqCst) {
                 self.layered.flush(false)?;
             }
             while self.layered.is_flushing() {
                 self.layered.flush_step()?;
+                *self.step_began.lock() = Some(Instant::now());
             }
+            *self.step_began.lock() = None;
         }
         Ok(())
     }

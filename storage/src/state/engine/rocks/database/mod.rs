@@ -24,6 +24,7 @@
 mod ingest;
 mod level0;
 mod purge;
+pub(super) mod scrub;
 
 use super::{RocksOptions, RocksStatistics};
 use crate::state::engine::throttle::Throttle;
