@@ -192,6 +192,16 @@ tests:
         exp_samples:
           - { labels: '{alertname="RaftkvDiskLow", member="2"}', value: 1 }
 
+  - name: damage is reported while the cluster still works
+    interval: 15s
+    input_series:
+      - { series: 'raftkv_health_problem{job="kv", instance="a", kind="damaged", level="warning", member="2"}', values: "1x40" }
+    promql_expr_test:
+      - expr: 'count by (alertname, kind, member) (ALERTS{alertstate="firing", member="2"})'
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="RaftkvNeedsAttention", kind="damaged", member="2"}', value: 1 }
+
   - name: a backup is old after two days, unless another node knows a newer backup or there has never been a backup
     interval: 15s
     # The clock of a test starts at 0, so the oldest backup is two days old after ten minutes.

@@ -3,7 +3,7 @@
 use crate::world::World;
 use protocol::internal::settings::{Setting, SettingValues};
 use raft::{LogIndex, NodeId};
-use raftkv_replica::internal::driver::{FileSettings, Input, SettingsEdit, SettingsRefusal, SpaceSample};
+use raftkv_replica::internal::driver::{FileSettings, Input, SettingsEdit, SettingsRefusal, SpaceSample, Symptoms};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
@@ -137,7 +137,9 @@ fn leadership_returns_to_the_highest_priority_and_the_lowest_leads_if_it_must() 
     let _transferred = world.transfer(preferred, Some(id(avoided).0));
     world.settle();
     world.cut_off.insert(preferred);
-    world.nodes[first].driver.handle(world.now, Input::SyncTime(SECOND));
+    world.nodes[first]
+        .driver
+        .handle(world.now, Input::Symptoms(Box::new(Symptoms { sync_time: SECOND, ..Symptoms::default() })));
     probe(&mut world, 30 * SECOND, None);
     assert_eq!(world.leader(), Some(avoided));
 

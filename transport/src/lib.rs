@@ -54,12 +54,12 @@ pub mod internal {
     pub use crate::client::requests::value_bytes;
     pub use crate::client::sharing::activity::{Activity, InProgress};
     pub use crate::client::sharing::budget::{Budget, Reservation, keeping};
-    pub use crate::client::tcp_entrance::TcpEntrance;
     pub use crate::quic::https::https_config_of;
     pub use crate::quic::link_check::check_link;
     pub use crate::quic::log_limit::LogLimit;
     pub use crate::quic::lookup::look_up;
-    pub use crate::quic::path::end_tunnels;
+    pub use crate::quic::path::tcp_entrance::TcpEntrance;
+    pub use crate::quic::path::{PathOrder, end_tunnels};
 
     pub mod fuzzing {
         pub use crate::fuzzing::*;

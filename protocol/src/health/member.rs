@@ -1,25 +1,23 @@
 //! The problems of a single node.
 
-use super::{Kind, Level, Observation, Problem, cluster, leader, settings, statuses};
-use crate::formats::human_bytes;
+use super::{Kind, Level, Observation, Problem, cluster, disk, leader, settings, statuses};
+use crate::formats::{date, human_bytes};
 use crate::internal::operations::{Peer, Report, Shortage};
 use crate::proto::client::StatusReply;
 
 /// A member with more than this many committed entries to apply is lagging, not just busy.
 const LAG_MAX: u64 = 10_000;
 /// A write takes up to 2.5 s in an overloaded cluster whose disks and links work.
-const WAIT_MS_MAX: u64 = 5_000;
+pub(super) const WAIT_MS_MAX: u64 = 5_000;
 /// The largest allowed delete takes about ten seconds to apply.
 const APPLY_WAIT_MS_MAX: u64 = 20_000;
 /// A node that is being filled acknowledges entries far more often than this, even on a slow link.
 const STALLED_MS_MAX: u64 = 10_000;
 /// A second snapshot can follow from a change of the leader, but a third is a pattern.
 const SNAPSHOT_ATTEMPTS_MAX: u32 = 2;
-/// A disk is slow if each of its latest writes has taken this long.
-const SYNC_US_SLOW: u64 = 250_000;
 
 /// A kind of problem, its description, and the next step.
-type Finding = (Kind, String, Option<String>);
+pub(super) type Finding = (Kind, String, Option<String>);
 
 /// Returns the problems of one node. During an outage, the advice omits membership changes, because
 /// they need a majority.
@@ -52,7 +50,7 @@ fn outdated_revision(one: &Observation) -> Option<Finding> {
 /// Finds the reason why a node cannot acknowledge a write now. A cause takes precedence over its
 /// symptoms.
 fn fault(one: &Observation, all: &[Observation], is_outage: bool) -> Option<Finding> {
-    if let Some(finding) = one.report.as_ref().and_then(of_disk) {
+    if let Some(finding) = one.report.as_ref().and_then(|it| disk::write_fault(it).or_else(|| disk::read_fault(it))) {
         return Some(finding);
     }
     let Some(status) = &one.status else { return Some(unreachable(one, all, is_outage)) };
@@ -148,15 +146,6 @@ fn cause_of_stall(status: &StatusReply, report: &Report, peer: &Peer, check_link
     })
 }
 
-fn of_disk(report: &Report) -> Option<Finding> {
-    let next = "check its disk and the kernel's log; if the disk has failed, stop the node and replace the disk";
-    if report.disk_wait_ms > WAIT_MS_MAX {
-        let message = format!("a write to its disk has not finished for {} s", report.disk_wait_ms / 1000);
-        return Some(finding(Kind::DiskHangs, message, next));
-    }
-    Some(finding(Kind::DiskFails, format!("it cannot write to its disk: {}", report.disk_error.as_ref()?), next))
-}
-
 fn unreachable(one: &Observation, all: &[Observation], is_outage: bool) -> Finding {
     let all_members_respond = all.iter().all(|other| other.member.is_none() || other.status.is_some());
     let next = match &one.member {
@@ -227,13 +216,11 @@ fn warnings(one: &Observation, works: bool) -> Vec<Finding> {
         let next = format!("raftkv-cli compact {}, delete keys, or add disk space", status.revision);
         found.push(finding(Kind::DiskLow, message, next));
     }
-    if report.sync_us >= SYNC_US_SLOW && report.disk_wait_ms <= WAIT_MS_MAX {
-        let message = format!(
-            "its disk is slow: each of its latest writes took at least {} ms, and its clients wait for them",
-            report.sync_us / 1000
-        );
-        let next = "check its disk and the programs that share it; see \"Writes are slow or elections are frequent\" in docs/operations/troubleshooting.md";
-        found.push(finding(Kind::DiskSlow, message, next));
+    found.extend(disk::warnings(report));
+    if let Some(certificate) = &report.expiring_certificate {
+        let message =
+            format!("one of its clients uses a certificate that is valid only until {}", date(certificate.expires));
+        found.push(finding(Kind::CertificateExpires, message, advice_on_expiry(certificate.user.as_deref())));
     }
     if report.settings.as_ref().is_some_and(|settings| settings.ignores_cluster_timeouts) {
         let next = "when the settings are fixed, remove elections.ignore_cluster_timeouts from its configuration, and restart it";
@@ -264,6 +251,13 @@ pub(super) fn advice_on_shortage(holder: Option<&str>) -> String {
     format!("{step}; see \"A client uses up a limit\" in docs/operations/troubleshooting.md")
 }
 
-fn finding(kind: Kind, message: impl Into<String>, next: impl Into<String>) -> Finding {
+pub(super) fn advice_on_expiry(user: Option<&str>) -> String {
+    user.map_or_else(
+        || "run raftkv-cli status as a user with the role root to see its name".to_owned(),
+        |user| format!("give the program that connects as {user:?} a new certificate"),
+    )
+}
+
+pub(super) fn finding(kind: Kind, message: impl Into<String>, next: impl Into<String>) -> Finding {
     (kind, message.into(), Some(next.into()))
 }

@@ -5,7 +5,9 @@
 //! in `/health`, in the dashboard and in their metrics.
 
 mod cluster;
+mod disk;
 mod divergence;
+mod links;
 mod member;
 mod settings;
 #[cfg(test)]
@@ -68,6 +70,15 @@ pub enum Kind {
     SlowLeader,
     CompactsEarly,
     NearLimit,
+    Unfit,
+    Damaged,
+    FileUnusable,
+    InodesLow,
+    CertificateExpires,
+    LinkDown,
+    LinkLossy,
+    LinkCongested,
+    LinkFallback,
 }
 
 /// One thing that is wrong.
@@ -120,6 +131,9 @@ impl Verdict {
         for problem in self.problems.iter_mut().filter(|problem| problem.kind == Kind::NearLimit) {
             problem.next = Some(member::advice_on_shortage(None));
         }
+        for problem in self.problems.iter_mut().filter(|problem| problem.kind == Kind::CertificateExpires) {
+            problem.next = Some(member::advice_on_expiry(None));
+        }
     }
 }
 
@@ -143,7 +157,7 @@ pub fn assess(all: &[Observation], now: u64) -> Verdict {
     };
     let working = count_without(&|_| true);
     // A voter that only fails its own clients still counts toward the quorum.
-    let acknowledging = count_without(&|problem| problem.kind != Kind::CannotForward);
+    let acknowledging = count_without(&|problem| !matches!(problem.kind, Kind::CannotForward | Kind::Unfit));
     let spare = acknowledging.checked_sub(voters.len() / 2 + 1).filter(|_| outage.is_none());
     let failure = outage.or_else(|| match spare {
         None => Some(cluster::too_few_work(acknowledging, voters.len())),
@@ -156,6 +170,12 @@ pub fn assess(all: &[Observation], now: u64) -> Verdict {
     problems.extend(
         backed_up_through.filter(|_| spare.is_some()).and_then(|through| cluster::lagging_backup(through, now)),
     );
+    let mut of_links = links::problems(all);
+    // A member that is known not to work needs no further explanation for its missing links.
+    of_links.retain(|link| {
+        link.kind != Kind::LinkDown || !problems.iter().any(|it| it.node == link.node && it.level >= Level::Degraded)
+    });
+    problems.extend(of_links);
     problems.extend(cluster::held_leases(all));
     problems.extend(cluster::slow_leader(all).into_iter().chain(cluster::early_compaction(all)));
     problems.extend(settings::differences(all));

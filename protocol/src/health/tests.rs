@@ -1,5 +1,5 @@
 use super::*;
-use crate::internal::operations::{Peer, Report};
+use crate::internal::operations::{ExpiringCertificate, LinkInUse, Peer, Report};
 use crate::proto::client::Member;
 
 /// Returns a healthy cluster that node 1 leads.
@@ -225,4 +225,43 @@ fn nodes_with_different_states_after_the_same_entries_have_diverged() {
         assert_eq!(failure.kind, Kind::Diverged);
         assert!(failure.message.contains(message) && failure.next.as_ref().unwrap().contains(next), "{failure:?}");
     }
+}
+
+fn with_links(pairs: &[(usize, u64)], link: LinkInUse) -> Vec<(Kind, Option<u64>)> {
+    let verdict = after(3, |all| {
+        (1..=3).for_each(|id| status(all, id).uptime_ms = 60_000);
+        pairs.iter().for_each(|(from, to)| report(all, *from).links.push(LinkInUse { to: *to, ..link }));
+    });
+    verdict.problems.iter().map(|problem| (problem.kind, problem.node)).collect()
+}
+
+#[test]
+fn the_member_that_faulty_links_have_in_common_is_named() {
+    let good = LinkInUse { round_trip_us: Some(300), unchanged_ms: 60_000, ..LinkInUse::default() };
+    for (kind, link) in [
+        (Kind::LinkDown, LinkInUse { round_trip_us: None, ..good }),
+        (Kind::LinkLossy, LinkInUse { is_lossy: true, ..good }),
+        (Kind::LinkCongested, LinkInUse { is_congested: true, ..good }),
+        (Kind::LinkFallback, LinkInUse { is_tcp: true, ..good }),
+    ] {
+        assert_eq!(with_links(&[(2, 1), (3, 1)], link), [(kind, Some(1))]);
+        assert_eq!(with_links(&[(1, 3), (3, 1)], link), [(kind, Some(3))]);
+    }
+    assert_eq!(with_links(&[(1, 2)], LinkInUse { is_tcp: true, prefers_tcp: true, ..good }), []);
+    assert_eq!(with_links(&[(1, 2)], LinkInUse::default()), [], "the link has only just ended");
+}
+
+#[test]
+fn unfit_voters_still_acknowledge_writes() {
+    let verdict = after(3, |all| (2..=3).for_each(|id| report(all, id).is_unfit = true));
+    assert_eq!((verdict.level, verdict.working, verdict.spare), (Level::Degraded, 1, Some(1)));
+}
+
+#[test]
+fn only_root_learns_whose_certificate_expires() {
+    let certificate = ExpiringCertificate { expires: 1_000_100, user: Some("billing".into()) };
+    let mut verdict = after(1, |all| report(all, 1).expiring_certificate = Some(certificate));
+    assert!(format!("{verdict:?}").contains("billing"));
+    verdict.hide_callers();
+    assert!(!format!("{verdict:?}").contains("billing"));
 }

@@ -97,6 +97,9 @@ async fn status(State(node): State<Arc<Maintenance>>) -> Result<Json<NodeStatus>
 async fn health(State(node): State<Arc<Maintenance>>) -> Result<&'static str, Failure> {
     let ticket = node.gate.enter(Caller::LOCAL, Intent::Route(Operation::Probe)).await.map_err(failure)?;
     let restrictions = ticket.state().reader().restrictions();
+    if let Some(reason) = node.diagnostics.health.unfitness() {
+        return Err((StatusCode::SERVICE_UNAVAILABLE, reason.to_owned()));
+    }
     let reason = match ticket.status().await.map_err(failure)? {
         status if status.is_removed() => "this node was removed from the cluster\n".to_owned(),
         _ if node.gate.draining.has_begun() => return Err(failure(Refusal::Stopping)),

@@ -2,7 +2,8 @@
 
 use crate::config::{
     AccessLogConfig, ApiConfig, BootstrapConfig, ClusterConfig, ConfigError, Configuration, ElectionsConfig,
-    GivenSizes, LoggingConfig, MemberConfig, NodeConfig, ResourcesConfig, RetentionConfig, StorageConfig, TlsConfig,
+    GivenSizes, LoggingConfig, MemberConfig, NetworkConfig, NodeConfig, ResourcesConfig, RetentionConfig,
+    StorageConfig, TlsConfig,
 };
 use crate::node::certificates::credentials_of;
 use raft::{Membership, NodeId};
@@ -135,6 +136,7 @@ pub struct Settings {
     pub access_log: AccessLogConfig,
     retention: RetentionConfig,
     elections: ElectionsConfig,
+    network: NetworkConfig,
     bootstrap: BootstrapConfig,
     given_sizes: GivenSizes,
 }
@@ -162,6 +164,7 @@ impl Settings {
             access_log,
             retention,
             elections,
+            network,
             bootstrap,
             given_sizes,
         } = whole;
@@ -172,6 +175,7 @@ impl Settings {
             access_log,
             retention,
             elections,
+            network,
             bootstrap,
             given_sizes,
         }
@@ -188,6 +192,7 @@ impl From<Config> for Settings {
             access_log: AccessLogConfig::default(),
             retention: RetentionConfig::default(),
             elections: ElectionsConfig::default(),
+            network: NetworkConfig::default(),
             bootstrap: BootstrapConfig::default(),
             given_sizes: GivenSizes::default(),
         }
@@ -196,7 +201,8 @@ impl From<Config> for Settings {
 
 impl From<Settings> for Configuration {
     fn from(settings: Settings) -> Configuration {
-        let Settings { config, api, resources, access_log, retention, elections, bootstrap, given_sizes } = settings;
+        let Settings { config, api, resources, access_log, retention, elections, network, bootstrap, given_sizes } =
+            settings;
         let Config { cluster, node, tls, storage, logging } = config;
         Configuration {
             cluster,
@@ -209,6 +215,7 @@ impl From<Settings> for Configuration {
             access_log,
             retention,
             elections,
+            network,
             bootstrap,
             given_sizes,
         }

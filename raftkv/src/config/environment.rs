@@ -5,7 +5,7 @@
 //! the file. The names are derived from the fields of the sections, so every setting has one.
 
 use super::{AccessLogConfig, ApiConfig, BootstrapConfig, ClusterConfig, LimitsConfig, LoggingConfig, NodeConfig};
-use super::{ElectionsConfig, ResourcesConfig, RetentionConfig, StorageConfig, TlsConfig};
+use super::{ElectionsConfig, NetworkConfig, ResourcesConfig, RetentionConfig, StorageConfig, TlsConfig};
 use crate::provision::NodeSpec;
 use anyhow::{Context, anyhow, bail};
 use protocol::internal::formats::{parse_count, parse_duration, parse_size, parse_switch};
@@ -35,7 +35,7 @@ const OTHER_VARIABLES: &[&str] = &[
 ];
 const OTHER_PREFIXES: &[&str] = &["BACKUP_", "EVENT_", "LOCK_"];
 /// Existing scripts may have variables that begin like these sections, such as `RAFTKV_RETENTION_DAYS`.
-const SHARED_SECTIONS: &[&str] = &["retention", "elections", "bootstrap"];
+const SHARED_SECTIONS: &[&str] = &["retention", "elections", "bootstrap", "network"];
 
 /// A setting that an environment variable can set.
 struct Setting {
@@ -183,6 +183,7 @@ fn all_settings() -> impl Iterator<Item = Setting> {
         settings_of::<RetentionConfig>("retention"),
         settings_of::<ElectionsConfig>("elections"),
         settings_of::<BootstrapConfig>("bootstrap"),
+        settings_of::<NetworkConfig>("network"),
     ];
     sections.into_iter().flatten().filter(|setting| setting.key != "limits")
 }

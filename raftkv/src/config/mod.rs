@@ -13,6 +13,7 @@ pub(crate) mod cluster_settings;
 pub(crate) mod environment;
 mod file;
 mod limits;
+mod network;
 mod resources;
 pub(crate) mod volume;
 
@@ -24,6 +25,7 @@ pub(crate) use api::api_name;
 pub use bootstrap::BootstrapConfig;
 pub use cluster_settings::{ElectionsConfig, RetentionConfig};
 pub use limits::LimitsConfig;
+pub(crate) use network::NetworkConfig;
 pub use replica::internal::address::{check_address, check_new_address, is_new_node_name, is_node_name};
 pub use replica::internal::error::ConfigError;
 pub use resources::ResourcesConfig;
@@ -85,6 +87,8 @@ pub struct Configuration {
     /// How the cluster is created.
     #[serde(default, skip_serializing_if = "BootstrapConfig::is_default")]
     pub bootstrap: BootstrapConfig,
+    #[serde(default, skip_serializing_if = "NetworkConfig::is_default")]
+    pub(crate) network: NetworkConfig,
     #[serde(skip)]
     pub(crate) given_sizes: GivenSizes,
 }
@@ -395,6 +399,7 @@ impl Configuration {
             bootstrap: BootstrapConfig::default(),
             retention: RetentionConfig::default(),
             elections: ElectionsConfig::default(),
+            network: NetworkConfig::default(),
             given_sizes: GivenSizes::default(),
         }
     }

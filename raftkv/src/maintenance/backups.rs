@@ -7,13 +7,12 @@
 use crate::config::Configuration;
 use crate::config::cluster_settings::RecordedSettings;
 use crate::node::blocking::blocking;
-use crate::node::failure::FailureReporter;
+use crate::node::disk::findings::{Findings, is_corruption};
 use crate::service::gate::Ticket;
 use backup::{Contents, Source};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use protocol::internal::formats::{date, unix_seconds};
-use replica::internal::failure::NodeFailure;
 use replica::internal::gate::Refusal;
 use replica::internal::requests::check_complete;
 use std::collections::BTreeMap;
@@ -39,7 +38,7 @@ pub(crate) struct Downloads {
     slots: Arc<Semaphore>,
     open: Mutex<BTreeMap<u64, Download>>,
 
-    failures: FailureReporter,
+    findings: Arc<Findings>,
     /// The settings and the node name that the header of a snapshot file records.
     settings: RecordedSettings,
     node_name: String,
@@ -74,11 +73,11 @@ pub(super) async fn remove_abandoned(downloads: Arc<Downloads>) {
 
 /// These methods may block.
 impl Downloads {
-    pub(super) fn new(folder: PathBuf, failures: FailureReporter, config: &Configuration) -> Downloads {
+    pub(super) fn new(folder: PathBuf, findings: Arc<Findings>, config: &Configuration) -> Downloads {
         let settings = RecordedSettings::of(config);
         let node_name = config.own_member().name.clone();
         let slots = Arc::new(Semaphore::new(OPEN_MAX));
-        Downloads { folder, slots, open: Mutex::default(), failures, settings, node_name }
+        Downloads { folder, slots, open: Mutex::default(), findings, settings, node_name }
     }
 
     pub(crate) fn read(&self, ticket: &Ticket, block: wire::SnapshotBlock) -> Result<Vec<u8>, Refusal> {
@@ -102,7 +101,8 @@ impl Downloads {
         self.lock().clear();
     }
 
-    pub(crate) fn open(&self, ticket: &Ticket, check: bool) -> Result<wire::Snapshot, Refusal> {
+    /// Reads every row first, because a backup with a damaged block could not be restored.
+    pub(crate) fn open(&self, ticket: &Ticket) -> Result<wire::Snapshot, Refusal> {
         check_complete(&ticket.state().reader())?;
         if self.slots.available_permits() == 0 {
             self.remove_idle(IDLE_MAX_WHEN_FULL);
@@ -112,17 +112,17 @@ impl Downloads {
         let (id, slot) = (rand::random(), self.slots.clone().try_acquire_owned().map_err(full)?);
         let checkpoint = Checkpoint { folder: self.folder.join(format!("download-{id:016x}")), _slot: slot };
         let made = ticket.state().reader().engine().checkpoint(&checkpoint.folder).map_err(StateError::from);
-        let summary = made.and_then(|()| Summary::of(&checkpoint.folder, check)).map_err(|cause| {
+        let summary = made.and_then(|()| Summary::of(&checkpoint.folder, true)).map_err(|cause| {
             let message = format!("the node cannot create a snapshot: {cause}");
-            if !matches!(&cause, StateError::Engine(engine) if engine.is_corruption()) {
+            if !is_corruption(&cause) {
                 return Refusal::new(ErrorCode::Internal, message);
             }
-            self.failures.report(NodeFailure::State(cause));
+            self.findings.record(cause);
             Refusal::new(ErrorCode::Corrupt, message)
         })?;
         // The checkpoint may contain writes from after a revocation.
         ticket.admitted.check(None)?;
-        let source = Source::new(&checkpoint.folder, contents(&self.settings, &self.node_name, summary, check));
+        let source = Source::new(&checkpoint.folder, contents(&self.settings, &self.node_name, summary));
         let source =
             source.map_err(|cause| Refusal::new(ErrorCode::Internal, format!("cannot list the snapshot: {cause}")))?;
         let snapshot = wire::Snapshot { id, header: Bytes::copy_from_slice(source.header()), blocks: source.blocks() };
@@ -142,7 +142,7 @@ impl Downloads {
     }
 }
 
-fn contents(settings: &RecordedSettings, node_name: &str, summary: Summary, checked: bool) -> Contents {
+fn contents(settings: &RecordedSettings, node_name: &str, summary: Summary) -> Contents {
     let Summary { revision, compacted, format, keys_estimate, leases, sessions, users } = summary;
     Contents {
         cluster: settings.cluster.id.clone(),
@@ -155,7 +155,7 @@ fn contents(settings: &RecordedSettings, node_name: &str, summary: Summary, chec
         leases,
         sessions,
         users,
-        checked,
+        checked: true,
         settings: settings.to_json(),
     }
 }

@@ -21,6 +21,7 @@ use transport::PeerLinks;
 use transport::proto::client::Member;
 
 const INTERVAL: Duration = Duration::from_secs(2);
+const SYMPTOMS_INTERVAL: Duration = Duration::from_millis(500);
 /// The members of a cluster often start together, and would report each other as unreachable.
 const FIRST_DELAY: Duration = Duration::from_millis(500);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,7 +47,6 @@ impl Monitor {
         sleep(FIRST_DELAY).await;
         loop {
             *self.health.leader_link_error.lock() = self.executor.node.leader().and_then(|id| links.dial_error(id));
-            self.executor.node.inbox.push(Input::SyncTime(self.health.expected_sync_time()));
             // A node that cannot send still hears the leader for a while, and must not keep repeating its "ok".
             let valid_for = if has_failed_to_forward { SHARED_VALID_FOR / 2 } else { SHARED_VALID_FOR };
             let is_informed = |(leader, at): (NodeId, Instant)| {
@@ -61,6 +61,15 @@ impl Monitor {
             let has_failed_before = std::mem::replace(&mut has_failed_to_forward, error.is_some());
             *self.health.forwarding_error.lock() = error.filter(|_| has_failed_before);
             pause.await;
+        }
+    }
+
+    /// Keeps the driver informed about the disk and the links. Runs until the future is dropped.
+    pub(super) async fn report_symptoms(self: Arc<Self>, links: Arc<PeerLinks>) {
+        loop {
+            *self.health.links.lock() = links.in_use();
+            self.executor.node.inbox.push(Input::Symptoms(Box::new(self.health.symptoms())));
+            sleep(SYMPTOMS_INTERVAL).await;
         }
     }
 

@@ -75,7 +75,7 @@ impl Maintenance {
         let Diagnostics { certificates, health, metrics, .. } = &*diagnostics;
         let node = &executor.node;
         let own = node.reporter.own();
-        let downloads = Arc::new(Downloads::new(recovered.outgoing.clone(), node.failures.clone(), config));
+        let downloads = Arc::new(Downloads::new(recovered.outgoing.clone(), node.findings.clone(), config));
         Maintenance {
             gate: Gate::new(executor.clone()),
             renewer: Arc::new(Renewer {
@@ -121,6 +121,7 @@ impl Maintenance {
         let mut tasks = JoinSet::new();
         tasks.spawn(certificates::keep_renewed(self.renewer.clone()));
         tasks.spawn(self.monitor.clone().run(links.clone()));
+        tasks.spawn(self.monitor.clone().report_symptoms(links.clone()));
         tasks.spawn(lost_logs::send_notices(self.executor.clone(), notices));
         tasks.spawn(self.executor.node.access_log.clone().keep_written());
         tasks.spawn(audit::lead(self.auditor.clone()));

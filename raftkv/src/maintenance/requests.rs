@@ -76,10 +76,10 @@ impl Maintenance {
             Admin::Order(order) => self.renewer.execute(order).await?.encode_to_vec(),
             Admin::Renew(keys) => self.renewer.sign_for(sender(&ticket), keys)?.encode_to_vec(),
             Admin::Issuer(_) => self.renewer.issuer_for(sender(&ticket))?.encode_to_vec(),
-            Admin::OpenSnapshot(options) => {
+            Admin::OpenSnapshot(_) => {
                 // This refuses the state of a node that was removed.
                 ticket.readable(ReadLevel::Stale { age_max: None }).await?;
-                blocking(move || self.downloads.open(&ticket, options.check)).await?.encode_to_vec()
+                blocking(move || self.downloads.open(&ticket)).await?.encode_to_vec()
             }
             Admin::ReadSnapshot(block) => blocking(move || self.downloads.read(&ticket, block)).await?,
             Admin::CloseSnapshot(id) => {
@@ -110,6 +110,7 @@ impl Maintenance {
                 let mut report = health.report().await.ok_or(Refusal::Stopping)?;
                 if !ticket.may_see_holders() {
                     report.shortages.iter_mut().for_each(|shortage| shortage.holder = None);
+                    report.expiring_certificate.iter_mut().for_each(|certificate| certificate.user = None);
                 }
                 report.encode_to_vec()
             }

@@ -17,6 +17,7 @@ const SYNC_PERIODS: usize = 4;
 pub(crate) struct Vitals {
     pub(crate) log: DiskActivity,
     pub(crate) probe: DiskActivity,
+    pub(crate) read: DiskActivity,
     pub(crate) disk: Mutex<DiskCondition>,
     pub(crate) of_driver: Mutex<Measurements>,
     /// The start of each of the latest periods with durable writes, and the fastest write in it.
@@ -57,7 +58,7 @@ impl DiskActivity {
         self.0.lock().is_some_and(|(began, _)| began.elapsed() < time)
     }
 
-    fn wait(&self) -> Duration {
+    pub(crate) fn wait(&self) -> Duration {
         self.0.lock().filter(|(_, is_waiting)| *is_waiting).map_or(Duration::ZERO, |(began, _)| began.elapsed())
     }
 }

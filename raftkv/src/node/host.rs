@@ -3,6 +3,7 @@
 use crate::clock::Freshness;
 use crate::metrics::{Metrics, Proposals};
 use crate::node::audit::Audit;
+use crate::node::disk::findings::Findings;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
 use crate::node::observer::Observer;
@@ -13,6 +14,7 @@ use crate::node::threads::inline::InlineJobs;
 use crate::node::threads::log::{LogJob, payload_bytes};
 use crate::node::threads::pace::SMALL_BYTES;
 use crate::node::threads::reads::ReadQueue;
+use crate::node::threads::watches::WatchHub;
 use crate::node::threads::worker::JobSender;
 use bytes::Bytes;
 use flume::Sender;
@@ -24,14 +26,15 @@ use raft::{
     RepairId, Role, Term,
 };
 use replica::internal::data_loss::RepairMarker;
-use replica::internal::driver::renewable_lease;
 use replica::internal::driver::{ApplyEntries, ApplyJob, Host, Input, Measurements, PersistJob, ReadWaiter};
+use replica::internal::driver::{Readiness, renewable_lease};
 use replica::internal::failure::NodeFailure;
 use replica::internal::linked_members::{LinkedMembers, REMOVED_LINK_GRACE};
 use replica::internal::marker::InstallIntent;
 use replica::internal::members::{Members, Standing};
 use replica::internal::shared_state::SharedState;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use storage::internal::PurgeStep;
 use storage::state::LeaseStatus;
 use tokio::sync::{mpsc, watch};
@@ -91,6 +94,12 @@ pub(crate) struct ThreadHost {
     pub(crate) audit: Arc<Audit>,
     /// The queue of the task that sends these notices.
     pub(crate) lost_logs: mpsc::Sender<LostLog>,
+    /// Tells the gate to send clients to other nodes.
+    pub(crate) is_unfit: Arc<AtomicBool>,
+    /// The watches, which end in that case.
+    pub(crate) watches: Arc<WatchHub>,
+    /// The damage for which this node may have to be repaired.
+    pub(crate) findings: Arc<Findings>,
 }
 
 impl Host for ThreadHost {
@@ -129,7 +138,26 @@ impl Host for ThreadHost {
     }
 
     fn measured(&mut self, measurements: Measurements) {
-        *self.metrics.vitals.of_driver.lock() = measurements;
+        let before = std::mem::replace(&mut *self.metrics.vitals.of_driver.lock(), measurements);
+        if before.readiness != measurements.readiness {
+            match measurements.readiness {
+                Readiness::Ready => tracing::info!("this node works as well as the other voters again"),
+                Readiness::Slow => {
+                    tracing::warn!("another voter works better, so this node reports that it is not ready")
+                }
+                Readiness::Unfit => {
+                    tracing::warn!("this node cannot apply or read, so it sends its clients to other nodes")
+                }
+            }
+            self.is_unfit.store(measurements.readiness == Readiness::Unfit, Ordering::Relaxed);
+            self.watches.wake_all();
+        }
+        if measurements.may_begin_repair
+            && !before.may_begin_repair
+            && let Some(failure) = self.findings.lock().failure()
+        {
+            self.failures.report(failure);
+        }
     }
 
     fn report_lost_log(&mut self, peer: NodeId, timestamp: u64) {

@@ -18,7 +18,7 @@
 //!
 //! The driver and the links share a thread. In addition, the space thread reports the size of the
 //! state to the driver, the disk thread reports the free space, and the reclaim thread deletes
-//! compacted data.
+//! compacted data. Two more threads check and scrub the files.
 //!
 //! Each worker owns its data, and workers communicate through queues. The driver never waits for
 //! another thread. While the node has little to do, the driver's thread also runs the jobs of the
@@ -119,6 +119,7 @@ impl Node {
         let links = network::connect_to_peers(&config, &recovered, &handles, &driver_thread)?;
         let (listeners, maintenance) = network::listen(&config, &recovered, &handles, &links).await?;
 
+        driver_thread.adopt(|| network::accept_tunnels(&config, &links));
         let (lost_logs, notices) = mpsc::channel(raft::MEMBERS_MAX);
         let (driver_host, jobs) =
             threads::driver_host(&config, &recovered, &handles, &links, observer, role_sender, lost_logs);
@@ -176,8 +177,9 @@ impl Node {
             tracing::warn!(%error, "cannot flush RocksDB");
         }
         let applied = self.local.shared.published().applied.index;
+        let is_state_damaged = self.local.findings.lock().damage().is_some();
         self.local.members.have_other_voters()
-            && is_recorded(self.opened_state.record_displacement(&self.config, applied))
+            && is_recorded(self.opened_state.record_displacement(&self.config, applied, is_state_damaged))
     }
 
     pub(crate) fn record_damage(&self, loss: Loss) -> bool {

@@ -49,8 +49,13 @@ pub(super) fn connect_to_peers(
     driver_thread: &DriverThread,
 ) -> Result<Arc<PeerLinks>, StartError> {
     warn_of_addresses(&handles.node().members.view());
-    let snapshots = LocalSnapshots::new(recovered.shared.clone(), &recovered.outgoing, handles.metrics.clone())
-        .map_err(|source| StartError::Directory { path: recovered.outgoing.clone(), source })?;
+    let snapshots = LocalSnapshots::new(
+        recovered.shared.clone(),
+        &recovered.outgoing,
+        handles.metrics.clone(),
+        handles.node().findings.clone(),
+    )
+    .map_err(|source| StartError::Directory { path: recovered.outgoing.clone(), source })?;
     let links = Arc::new(driver_thread.adopt(|| start_links(config, recovered, handles, snapshots))?);
     let inbox = handles.node().inbox.clone();
     links.serve_replicas(move |from, message, permit| inbox.push(Input::Replica { from, message, permit }));
@@ -99,6 +104,19 @@ pub(super) async fn listen(
     let status_page = start_http(config, maintenance.clone()).await?;
     let https = start_api(config, handles, HttpApi::new(config, api_gate, &maintenance, grpc), &quic)?;
     Ok((Listeners { quic, status_page, https }, maintenance))
+}
+
+/// Opens the TCP port with the number of the peer port. A configuration may use that port for something else, so
+/// the node binds it last, and also runs without it.
+pub(super) fn accept_tunnels(config: &Configuration, links: &PeerLinks) {
+    let address = config.listen_peer();
+    if config.api.listen_after_migration.is_some_and(|later| later.port() == address.port()) {
+        return;
+    }
+    match bind(address) {
+        Ok(listener) => links.serve_tunnels(listener),
+        Err(error) => tracing::warn!(%address, %error, "cannot listen for peers on TCP, so they can use only UDP"),
+    }
 }
 
 /// Warns about addresses that other machines cannot dial. They are not errors, because a cluster
@@ -179,7 +197,7 @@ fn start_links(
         limits: peer_limits(config, &node.memory.plan),
         snapshots: Some(Arc::new(snapshots)),
     };
-    PeerLinks::start_with_introductions(peers, handler, votes, Some(Arc::new(judge))).map_err(|error| {
+    PeerLinks::start_on(node.peer_paths, peers, handler, votes, Some(Arc::new(judge))).map_err(|error| {
         StartError::Listen { address: config.listen_peer(), what: "node.listen_peer, UDP", cause: cause_of(&error) }
     })
 }
@@ -280,4 +298,5 @@ pub(super) fn snapshot_client(config: &Configuration, credentials: &Credentials)
         timeout: SNAPSHOT_TIMEOUT,
     })
     .with_settings(config.listed_settings())
+    .with_paths(config.network.peer_paths())
 }

@@ -10,7 +10,9 @@ use crate::node::observer::Observer;
 use crate::node::peers::snapshots::SnapshotFetcher;
 use crate::node::threads::apply::{StateJob, StateWriter, run_loader};
 use crate::node::threads::disk::DiskThread;
+use crate::node::threads::file_check::FileCheck;
 use crate::node::threads::log::{LogJob, LogWriter};
+use crate::node::threads::scrub::Scrubber;
 use crate::node::threads::space;
 use crate::node::threads::watches::{Gatherer, WatchNotifier};
 use crate::node::threads::worker::{JobReceiver, queue};
@@ -33,7 +35,7 @@ use transport::PeerLinks;
 /// The running threads of a node, except for the driver's thread and the read threads.
 pub(super) struct Threads {
     pub(super) handles: Vec<JoinHandle<()>>,
-    /// Dropping this sender ends the space, disk and reclaim threads.
+    /// Dropping this sender ends the threads that have no queue.
     pub(super) space: Sender<Infallible>,
 }
 
@@ -89,6 +91,9 @@ pub(super) fn driver_host(
         linked: Arc::new(Mutex::new(LinkedMembers::new(server.members.view().peers.clone()))),
         members: server.members.clone(),
         audit: recovered.audit.clone(),
+        is_unfit: server.is_unfit.clone(),
+        watches: server.watches.clone(),
+        findings: server.findings.clone(),
         lost_logs,
     };
     (host, Jobs { log: log_jobs, state: state_jobs, loads: load_jobs })
@@ -150,11 +155,35 @@ pub(super) fn start(
     };
     let stopped = stop.clone();
     threads.push(failures.spawn("disk", move || disk.run(&stopped))?);
+    threads.extend(start_checks(config, handles, &stop)?);
     let (_, reporter, metrics) = reporting();
     threads.push(failures.spawn("reclaim", move || space::reclaim(&shared, turn, &stop, &reporter, &metrics))?);
     let (inbox, reporter, _) = reporting();
-    threads.push(failures.spawn("loader", move || run_loader(&reader, &jobs.loads, &inbox, &reporter))?);
+    let state = server.shared.clone();
+    threads.push(failures.spawn("loader", move || run_loader(&reader, &state, &jobs.loads, &inbox, &reporter))?);
     Ok((driver, Threads { handles: threads, space }))
+}
+
+fn start_checks(
+    config: &Configuration,
+    handles: &Handles,
+    stop: &Receiver<Infallible>,
+) -> io::Result<[JoinHandle<()>; 2]> {
+    let node = handles.node();
+    let files = FileCheck::new(config, node.shared.clone(), node.findings.clone(), handles.metrics.clone());
+    let scrubber = Scrubber {
+        shared: node.shared.clone(),
+        log: node.log.clone(),
+        findings: node.findings.clone(),
+        driver: node.inbox.clone(),
+        metrics: handles.metrics.clone(),
+        stop: stop.clone(),
+    };
+    let stop = stop.clone();
+    Ok([
+        node.failures.spawn("files", move || files.run(&stop))?,
+        node.failures.spawn("scrub", move || _ = scrubber.run())?,
+    ])
 }
 
 fn driver_config(config: &Configuration, first_timestamp: u64) -> DriverConfig {

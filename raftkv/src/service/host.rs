@@ -2,7 +2,7 @@
 
 use super::leader_wait::LeaderWait;
 use super::local_node::LocalNode;
-use super::long_reads::{LongReads, report_damage};
+use super::long_reads::LongReads;
 use super::passwords::Passwords;
 use super::records::RequestRecord;
 use super::sharing::accounts::Counted;
@@ -91,6 +91,10 @@ impl ServiceHost for ServerHost {
         self.node.has_gone_back.load(Ordering::Acquire)
     }
 
+    fn is_unfit(&self) -> bool {
+        self.node.is_unfit.load(Ordering::Relaxed)
+    }
+
     fn wall_clock_ms(&self) -> u64 {
         crate::clock::wall_clock_ms()
     }
@@ -123,7 +127,7 @@ impl ServiceHost for ServerHost {
     }
 
     fn read_failed(&self, cause: ReadError) {
-        report_damage(cause, &self.node.failures);
+        self.node.read_failed(cause);
     }
 
     fn answer_query(&self, query: Query, sender: Permissions, answer: impl Answer) {

@@ -11,6 +11,7 @@ use crate::clock::Freshness;
 use crate::node::access_log::AccessLog;
 use crate::node::applied::AppliedEntries;
 use crate::node::certificates::clients::ClientCertificates;
+use crate::node::disk::findings::{Findings, is_corruption};
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
 use crate::node::peers::removal::Removal;
@@ -20,13 +21,16 @@ use crate::node::threads::watches::WatchHub;
 use protocol::internal::operations::Load;
 use protocol::internal::settings::Setting;
 use raft::{Changed, NodeId};
+use replica::internal::failure::NodeFailure;
 use replica::internal::members::Members;
 use replica::internal::shared_state::SharedState;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use storage::internal::LEASES_MAX;
+use storage::state::{ReadError, StateError};
 use storage::wal::LogReader;
 use tokio::sync::watch;
+use transport::internal::PathOrder;
 
 /// The queues to the threads of this node, and what these threads publish.
 pub(crate) struct LocalNode {
@@ -57,6 +61,11 @@ pub(crate) struct LocalNode {
     pub(crate) reporter: Arc<StatusReporter>,
     /// Reports a failure that stops the node.
     pub(crate) failures: FailureReporter,
+    pub(crate) findings: Arc<Findings>,
+    /// Whether the driver has decided that clients must use other nodes.
+    pub(crate) is_unfit: Arc<AtomicBool>,
+    /// How this node connects to other members.
+    pub(crate) peer_paths: PathOrder,
     pub(crate) settings: LiveSettings,
     pub(crate) limits: SharedLimits,
     pub(crate) memory: Memory,
@@ -95,5 +104,23 @@ impl LocalNode {
     /// Whether the state may still be older than what this node served before it crashed.
     pub(crate) fn is_replaying(&self) -> bool {
         self.has_gone_back.load(Ordering::Acquire) && self.freshness.age().is_none()
+    }
+
+    /// Records a read of a request that has failed because of the disk.
+    pub(crate) fn read_failed(&self, cause: ReadError) {
+        let error: StateError = match cause {
+            ReadError::Corrupt(row) => row.into(),
+            ReadError::Engine(engine) if !engine.is_over_budget() => engine.into(),
+            ReadError::Compacted { .. }
+            | ReadError::Future { .. }
+            | ReadError::TooLarge(_)
+            | ReadError::GivenUp
+            | ReadError::Engine(_) => return,
+        };
+        // Nobody can repair the only voter, so the writes that it would still accept could be lost.
+        if is_corruption(&error) && !self.members.have_other_voters() {
+            return self.failures.report(NodeFailure::State(error));
+        }
+        self.findings.record(error);
     }
 }

@@ -18,9 +18,7 @@ use super::sharing::background;
 use super::sharing::pressure::Pressure;
 use super::sharing::responses::{Dropped, LargeResponses, caller_of};
 use super::sharing::turns::Turns;
-use crate::node::failure::FailureReporter;
 use replica::internal::access::Permissions;
-use replica::internal::failure::NodeFailure;
 use replica::internal::requests::{Query, QueryError, Refused, RequestLimits, error, read_failed};
 use replica::internal::service::Answer;
 use std::sync::Arc;
@@ -147,7 +145,7 @@ impl LongReads {
             Err(QueryError::Refused(refused)) => Some(Response::Error(*refused)),
             Err(QueryError::Read(cause)) => {
                 let refused = read_failed(&cause);
-                report_damage(cause, &self.node.failures);
+                self.node.read_failed(cause);
                 Some(Response::Error(*refused))
             }
         }
@@ -183,17 +181,4 @@ fn takes_too_long() -> Response {
         TIME_MAX.as_secs()
     );
     Response::Error(*error(ErrorCode::TooLarge, text))
-}
-
-/// Stops the node if a read has found corruption.
-pub(super) fn report_damage(cause: ReadError, failures: &FailureReporter) {
-    match cause {
-        ReadError::Corrupt(row) => failures.report(NodeFailure::State(row.into())),
-        ReadError::Engine(engine) if engine.is_corruption() => failures.report(NodeFailure::State(engine.into())),
-        ReadError::Compacted { .. }
-        | ReadError::Future { .. }
-        | ReadError::TooLarge(_)
-        | ReadError::GivenUp
-        | ReadError::Engine(_) => {}
-    }
 }

@@ -4,10 +4,6 @@
 //! milliseconds, in order to slow down guessing. Only a few hashes are therefore computed at a
 //! time, and the others wait. A request is rejected if [`WAITING_MAX`] passwords are already
 //! waiting or being hashed.
-//!
-//! During a storm of logins, the hashes have a low priority, so that they do not delay other requests.
-//! At all other times, one hash runs at a time with the usual priority. With a low priority, a single
-//! hash takes seconds on a busy machine, which is longer than clients wait.
 
 use super::sharing::background;
 use super::sharing::memory::PASSWORD_HASH_BYTES;
@@ -18,14 +14,12 @@ use protocol::internal::CallerKey;
 use replica::internal::requests::{Refused, error};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use transport::proto::client::ErrorCode;
 
 /// The maximum number of passwords that are waiting or being hashed.
 const WAITING_MAX: usize = 256;
-/// More concurrent logins or changes of passwords than this count as a storm.
-const CALM_REQUESTS_MAX: usize = 8;
 /// How long a hash waits for free memory.
 const MEMORY_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The longest password, in bytes.
@@ -37,8 +31,6 @@ pub(crate) struct Passwords {
     logins: Arc<Turns>,
     waiting: Arc<Semaphore>,
     threads: Arc<Semaphore>,
-    /// Held while a hash runs with the usual priority.
-    foreground: Arc<Mutex<()>>,
     pressure: Arc<Pressure>,
 }
 
@@ -49,7 +41,6 @@ impl Passwords {
             logins: Arc::new(Turns::new(threads.available_permits())),
             waiting: Arc::new(Semaphore::new(WAITING_MAX)),
             threads,
-            foreground: Arc::default(),
             pressure,
         }
     }
@@ -107,22 +98,12 @@ impl Passwords {
                 "this node has too little free memory to check a password; try again in a moment, or try another node";
             return then(Err(error(ErrorCode::Unavailable, text)));
         }
-        let work = move || compute(password.as_bytes());
-        let computed = if self.is_storm() {
-            background::spawn(work).await
-        } else {
-            let _foreground = self.foreground.lock().await;
-            tokio::task::spawn_blocking(work).await
-        };
+        let computed = background::spawn(move || compute(password.as_bytes())).await;
         then(match computed {
             Ok(Ok(found)) => Ok(found),
             Ok(Err(cause)) => Err(error(ErrorCode::Internal, format!("the password cannot be hashed: {cause}"))),
             Err(_) => Err(error(ErrorCode::Unavailable, "the node is stopping; try another node")),
         });
-    }
-
-    fn is_storm(&self) -> bool {
-        self.logins.demand().max(WAITING_MAX - self.waiting.available_permits()) > CALM_REQUESTS_MAX
     }
 }
 
@@ -138,8 +119,6 @@ fn hasher() -> Argon2<'static> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use futures_util::FutureExt;
-    use rustix::process::getpriority_process;
     use tokio::sync::oneshot;
 
     async fn hashed(passwords: &Passwords, password: &str) -> Result<String, Refused> {
@@ -164,34 +143,6 @@ mod tests {
         assert!(!is_right(&passwords, "Secret", Some(&hash)).await && !is_right(&passwords, "secret", None).await);
         assert!(!is_right(&passwords, "secret", Some(&"nonsense".to_owned())).await);
         assert_eq!(hashed(&passwords, "").await.unwrap_err().code(), ErrorCode::Invalid);
-    }
-
-    async fn nice_value_of_a_hash(passwords: &Passwords) -> i32 {
-        let (send, receive) = oneshot::channel();
-        let nice_value = |_: &[u8]| Ok(getpriority_process(None).unwrap());
-        passwords.clone().compute("secret".to_owned(), nice_value, |found| send.send(found).unwrap()).await;
-        receive.await.unwrap().unwrap()
-    }
-
-    #[tokio::test]
-    async fn hashes_have_a_low_priority_only_during_a_storm() {
-        let passwords = Passwords::new(Arc::new(Semaphore::new(2)), Arc::new(Pressure::new(None)));
-        let usual = getpriority_process(None).unwrap();
-        let low = background::spawn(|| getpriority_process(None).unwrap()).await.unwrap();
-        assert_eq!(nice_value_of_a_hash(&passwords).await, usual);
-
-        let mut logins = Vec::new();
-        for count in 1..=CALM_REQUESTS_MAX + 1 {
-            let mut login = Box::pin(passwords.login_turn(CallerKey([1, 2, 3])));
-            logins.push((login.as_mut().now_or_never(), login));
-            let wanted = if count > CALM_REQUESTS_MAX { low } else { usual };
-            assert_eq!(nice_value_of_a_hash(&passwords).await, wanted, "beside {count} logins");
-        }
-        drop(logins);
-        assert_eq!(nice_value_of_a_hash(&passwords).await, usual);
-
-        let _changes = passwords.waiting.acquire_many(u32::try_from(CALM_REQUESTS_MAX).unwrap()).await.unwrap();
-        assert_eq!(nice_value_of_a_hash(&passwords).await, low);
     }
 
     #[tokio::test]

@@ -112,7 +112,6 @@ async fn a_download_goes_on_after_its_connection_broke() {
     download.close().await;
     fs::write(cluster.path("b"), file).unwrap();
     cluster.says("raftkv-cli snapshot verify b", 0, "is whole");
-    cluster.says("raftkv-cli snapshot verify b", 0, "saved without --check");
     assert_eq!(cluster.nodes[0].log().matches("is being downloaded").count(), 1);
     let checkpoints = cluster.nodes[0].data().join("snapshots");
     eventually("the checkpoint to go", async || fs::read_dir(&checkpoints).unwrap().next().is_none().then_some(()))

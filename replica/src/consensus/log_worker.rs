@@ -6,9 +6,9 @@
 
 use crate::consensus::driver::{Input, PersistJob};
 use crate::errors::failure::NodeFailure;
-use raft::{InstallSnapshot, LogPosition};
+use raft::{InstallSnapshot, Load, LogIndex, LogPosition};
 use storage::internal::PurgeStep;
-use storage::wal::{LogError, LogStore, LogWrite};
+use storage::wal::{LogError, LogReader, LogStore, LogWrite};
 
 /// Owns the log. After an error nothing more may be written, and the node stops: a retried fsync
 /// can report success for data that is lost.
@@ -77,5 +77,22 @@ impl<L: LogStore> LogWorker<L> {
             self.log.reset(position)?
         }
         Ok(Input::SnapshotInstalled { position, log_bytes: self.log.bytes() })
+    }
+}
+
+/// Reads entries for a follower, and returns the driver's next inputs.
+///
+/// # Errors
+/// When the disk fails, or an entry is damaged that the node has yet to apply. All errors are fatal.
+pub fn load(log: &LogReader, load: Load, applied: LogIndex) -> Result<Vec<Input>, LogError> {
+    let loaded = |entries| Input::Loaded { peer: load.peer, entries };
+    match log.without_poisoning().entries(load.entries, load.bytes_max) {
+        Ok(entries) => Ok(vec![loaded(entries)]),
+        // The entries were discarded or replaced in the meantime. The core asks again if it still needs them.
+        Err(LogError::Compacted { .. } | LogError::NotWritten { .. }) => Ok(vec![loaded(Vec::new())]),
+        Err(LogError::Damaged { .. }) if load.entries.first <= applied => {
+            Ok(vec![Input::LogDamaged, loaded(Vec::new())])
+        }
+        Err(error) => Err(error),
     }
 }

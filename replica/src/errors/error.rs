@@ -160,7 +160,7 @@ pub enum StartError {
         cause: MembershipError,
     },
     /// A port cannot be listened on.
-    #[error("cannot listen on {address} ({what}): {cause}; is another process using the port?")]
+    #[error("cannot listen on {address} ({what}): {cause}; {}", advice_on_port(cause))]
     Listen {
         /// The address.
         address: SocketAddr,
@@ -214,5 +214,16 @@ impl StartError {
             | StartError::Listen { .. }
             | StartError::Thread(_) => OTHER,
         }
+    }
+}
+
+/// The released error keeps only the text of its cause.
+fn advice_on_port(cause: &str) -> &'static str {
+    if cause.contains("Cannot assign requested address") {
+        "use an address of this machine, which `ip address` shows"
+    } else if cause.contains("Permission denied") {
+        "choose a port above 1023, or give the node the capability CAP_NET_BIND_SERVICE"
+    } else {
+        "is another process using the port?"
     }
 }

@@ -3,7 +3,9 @@
 //! A state that is empty or has gone back may show access control as disabled, and a state that is behind
 //! may show a role that has been revoked. A linearizable read proves that neither is the case.
 
-use super::{Api, Caller, Currency, Gate, GateHost, Intent, Operation, Permission, Principal, Refusal, Repeat, Row};
+use super::{
+    Api, Caller, Currency, Gate, GateHost, Intent, Operation, Permission, Principal, RateClass, Refusal, Repeat, Row,
+};
 use crate::serving::requests::{ReadLevel, not_leader};
 use crate::serving::runtime::timeout;
 use crate::serving::service::is_replaying;
@@ -22,7 +24,24 @@ impl<H: GateHost> Gate<H> {
     pub(super) fn is_permitted_now(&self, caller: &Caller, row: &Row, keys: Option<&wire::KeyRange>) -> bool {
         let may_need_name = matches!(caller.principal, Principal::Unnamed) && row.permission != Permission::Anybody;
         let must_wait = self.needs_leader(caller.api, row) || (may_need_name && is_replaying(self.host()));
-        !must_wait && self.check(caller, row, keys).is_ok()
+        !must_wait && !self.is_unfit_for(row) && self.check(caller, row, keys).is_ok()
+    }
+
+    /// An unfit node still describes itself to operators, and lets the requests finish that it has begun.
+    pub(super) fn is_unfit_for(&self, row: &Row) -> bool {
+        self.host().is_unfit()
+            && row.rate != RateClass::Parts
+            && (row.permission == Permission::Roles || row.state == Currency::Current)
+    }
+
+    pub(super) fn send_elsewhere(&self, api: Api) -> Refusal {
+        if api.is_http() {
+            return Refusal::Unfit;
+        }
+        // Native clients of all versions follow a redirect.
+        let mut redirect = not_leader(self.host().leader().ok(), &self.host().members().view().members);
+        redirect.message = Refusal::Unfit.to_string();
+        redirect.into()
     }
 
     /// Brings the state up to date, and decides. A denial is confirmed in this way too, because another

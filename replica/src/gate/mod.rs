@@ -112,6 +112,9 @@ impl<H: GateHost> Gate<H> {
     /// The waits are boxed, because their size would add to every request.
     async fn apply_rules(&self, caller: &Caller, intent: Intent<'_>, row: &Row) -> Result<H::Slot, Refusal> {
         self.check_credential(caller, row.permission)?;
+        if self.is_unfit_for(row) {
+            return Err(self.send_elsewhere(caller.api));
+        }
         match self.charge(caller, row) {
             // These clients take a refusal as final.
             Err(_) if matches!(caller.api, Api::Grpc | Api::Maintenance) => {

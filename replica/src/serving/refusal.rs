@@ -37,6 +37,9 @@ pub enum Refusal {
     /// There is a leader, but the node has not caught up with it in time.
     #[error("this node has not caught up with the leader yet; try another node")]
     Behind,
+    /// The node cannot apply entries or read its state, but another node can.
+    #[error("this node cannot apply entries or read its data at the moment; try another node")]
+    Unfit,
     /// The request would exceed a quota.
     #[error("{}", .0.message)]
     Quota(Refused),
@@ -92,7 +95,7 @@ impl Refusal {
             Self::Unauthenticated(_) | Self::NoCredential | Self::InvalidLogin | Self::Forbidden(_) => {
                 ErrorCode::Permission
             }
-            Self::Recovering | Self::Behind | Self::Busy(_) | Self::Overloaded | Self::Stopping => {
+            Self::Recovering | Self::Behind | Self::Unfit | Self::Busy(_) | Self::Overloaded | Self::Stopping => {
                 ErrorCode::Unavailable
             }
             Self::ShareUsedUp(_) => ErrorCode::TooMany,

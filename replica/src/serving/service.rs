@@ -86,6 +86,11 @@ pub trait ServiceHost: Send + Sync + 'static {
         false
     }
 
+    /// Whether the driver has decided that clients must use other nodes.
+    fn is_unfit(&self) -> bool {
+        false
+    }
+
     /// The members.
     fn members(&self) -> &Arc<Members>;
     /// Whether this node knows that it was removed from the cluster. A removed node no longer

@@ -28,6 +28,7 @@
 //!     divergence.rs     states that differ, and their comparison
 //!     operator.rs       membership changes
 //!     settings.rs       changes of settings and leader priorities
+//!     sickness.rs       disks and links that half work
 //!     upgrade.rs        rolling upgrades and downgrades
 //! ```
 //!
@@ -40,6 +41,7 @@
 //!   A write must be acknowledged within a time limit.
 //! - *Agreement*: everything is healed, and the clients finish their operations. All nodes must
 //!   reach the same state within a time limit.
+//! - *Sickness*, in some runs: one disk or link half works, and the cluster must get around it.
 
 pub(crate) mod administrator;
 pub(crate) mod checks;
@@ -62,6 +64,7 @@ use crate::settings::Settings;
 use crate::trace::{Sink, Trace};
 use crate::world::administrator::Administrator;
 use crate::world::checks::Checks;
+use crate::world::disruptions::sickness::Episode;
 use crate::world::node::engine::SimEngine;
 use crate::world::node::forwarding::{Attempted, Waiter};
 use crate::world::node::tasks::Effect;
@@ -258,6 +261,8 @@ pub(crate) enum Phase {
     Progress(Time),
     /// Everything has been healed since this time, and clients finish their operations.
     Agreement(Time),
+    /// All nodes have agreed at this time, and an episode of sickness follows.
+    Sickness(Time),
     Over,
 }
 
@@ -290,6 +295,7 @@ pub(crate) struct World {
     /// The last entry that a continuous backup has received.
     pub(crate) backup_place: Option<LogPlace>,
     pub(crate) phase: Phase,
+    pub(crate) episode: Option<Episode>,
     pub(crate) checks: Checks,
     pub(crate) counters: Counters,
     pub(crate) trace: Trace,
@@ -367,6 +373,7 @@ impl World {
             is_over_quota: false,
             backup_place: None,
             phase: Phase::Faulty,
+            episode: None,
             checks: Checks::new(&settings),
             settings,
             counters: Counters::default(),
@@ -459,7 +466,11 @@ impl World {
                 let unfinished = self.unfinished();
                 if unfinished.is_none() {
                     self.trace_line(format_args!("all nodes agree"));
-                    self.phase = Phase::Over;
+                    self.phase = if self.may_fall_sick() && self.random.chance(500) {
+                        Phase::Sickness(now)
+                    } else {
+                        Phase::Over
+                    };
                 } else {
                     assert!(
                         now.since(since) <= AGREEMENT_BOUND + self.replay_time(),
@@ -467,6 +478,11 @@ impl World {
                         unfinished.unwrap_or_default(),
                         self.describe()
                     );
+                }
+            }
+            Phase::Sickness(agreed) => {
+                if self.advance_episode(agreed) {
+                    self.phase = Phase::Over;
                 }
             }
             Phase::Over => {}
@@ -485,7 +501,7 @@ impl World {
 
     /// Whether the clients still begin operations.
     pub(crate) fn has_clients(&self) -> bool {
-        !matches!(self.phase, Phase::Agreement(_))
+        !matches!(self.phase, Phase::Agreement(_) | Phase::Sickness(_))
     }
 
     /// Returns what a healed cluster has not achieved yet.

@@ -116,7 +116,7 @@ impl World {
     /// Chooses a node to watch. While there are faults, this is any node, even a node that was
     /// removed or has not joined yet. At the end of the run, it is a member.
     fn node_to_watch_at(&mut self) -> usize {
-        if matches!(self.phase, Phase::Agreement(_)) {
+        if !self.has_clients() {
             let members: Vec<usize> = self.checks.membership().members().map(index_of).collect();
             *self.random.pick(&members)
         } else {

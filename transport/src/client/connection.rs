@@ -22,7 +22,7 @@ use crate::quic;
 use crate::quic::dial::{self, TimeLimit, hello_reply, hello_write_error};
 use crate::quic::error::{ConnectError, Refusal, RefusalCode};
 use crate::quic::frame::{FrameError, FrameReader, put_frame};
-use crate::quic::path::{Path, udp_or_tcp};
+use crate::quic::path::{Path, PathOrder, udp_or_tcp};
 use crate::quic::tls::{self, Credentials, Negotiated, Protocol};
 use bytes::{Bytes, BytesMut};
 use parking_lot::{Mutex, MutexGuard};
@@ -184,7 +184,8 @@ impl ClientConnection {
         credentials: &Credentials,
         timeout: Duration,
     ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
-        ClientConnection::connect_to_port(Protocol::Client, true, address, credentials, timeout, None).await
+        ClientConnection::connect_to_port(Protocol::Client, PathOrder::UdpFirst, address, credentials, timeout, None)
+            .await
     }
 
     /// Like [`connect`](ClientConnection::connect), but may send `early` together with the Hello,
@@ -201,7 +202,8 @@ impl ClientConnection {
         timeout: Duration,
         early: Option<&Request>,
     ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
-        ClientConnection::connect_to_port(Protocol::Client, true, address, credentials, timeout, early).await
+        ClientConnection::connect_to_port(Protocol::Client, PathOrder::UdpFirst, address, credentials, timeout, early)
+            .await
     }
 
     /// Like [`connect`](ClientConnection::connect), for a member that dials the peer address of
@@ -214,7 +216,8 @@ impl ClientConnection {
         credentials: &Credentials,
         timeout: Duration,
     ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
-        ClientConnection::connect_to_port(Protocol::Peer, false, address, credentials, timeout, None).await
+        ClientConnection::connect_to_port(Protocol::Peer, PathOrder::UdpFirst, address, credentials, timeout, None)
+            .await
     }
 
     /// Connects to the member at `address` through the node at the other end of this connection. The
@@ -237,9 +240,11 @@ impl ClientConnection {
         tokio::time::timeout(timeout, connecting).await.unwrap_or_else(late)
     }
 
-    pub(crate) async fn connect_to_port(
+    /// Connects to the client port or the peer port of a node.
+    #[doc(hidden)]
+    pub async fn connect_to_port(
         port: Protocol,
-        may_use_tcp: bool,
+        order: PathOrder,
         address: &str,
         credentials: &Credentials,
         timeout: Duration,
@@ -250,7 +255,7 @@ impl ClientConnection {
         // With several addresses, every connection that loses the race would send the request too.
         let early = early.filter(|_| remotes.len() == 1);
         let attempt = |remote| {
-            udp_or_tcp(address, remote, may_use_tcp, move |path: Path| {
+            udp_or_tcp(address, remote, order, move |path: Path| {
                 let early = early.filter(|_| !path.is_tunnel());
                 ClientConnection::connect_on(path, port, address, remote, credentials, early)
             })
@@ -262,6 +267,13 @@ impl ClientConnection {
             }
             outcome => outcome,
         }
+    }
+
+    /// Whether the connection uses another path than the first in `order`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_fallback(&self, order: PathOrder) -> bool {
+        self.path.is_tunnel() != order.prefers_tcp()
     }
 
     async fn connect_on(

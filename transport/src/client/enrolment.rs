@@ -20,7 +20,7 @@ use crate::quic;
 use crate::quic::dial::{self, HELLO_BYTES_MAX, TimeLimit};
 use crate::quic::error::{ConnectError, RefusalCode};
 use crate::quic::frame::{FrameReader, put_frame};
-use crate::quic::path::{Path, udp_or_tcp};
+use crate::quic::path::{Path, PathOrder, udp_or_tcp};
 use crate::quic::tls;
 use crate::quic::tls::ENROLMENT_ALPN;
 use crate::quic::verifier::verify_server;
@@ -93,7 +93,7 @@ async fn connect(address: &str) -> Result<(Path, Connection), ConnectError> {
     let limit = TimeLimit::new(quic::HANDSHAKE_TIMEOUT);
     let remotes = limit.look_up(address).await?;
     let attempt = |remote| {
-        udp_or_tcp(address, remote, true, move |path: Path| async move {
+        udp_or_tcp(address, remote, PathOrder::UdpFirst, move |path: Path| async move {
             let connection = path.handshake(quic::enrolment_config(), address, remote).await?;
             Ok((path, connection))
         })

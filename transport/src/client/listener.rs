@@ -47,13 +47,13 @@ use crate::client::requests::{self, Greeted};
 use crate::client::response_stream::Unread;
 use crate::client::sharing::activity::Activity;
 use crate::client::sharing::budget::Budget;
-use crate::client::tcp_entrance::TcpEntrance;
 use crate::client::watch::WatchResponder;
 use crate::quic::WATCHES_MAX;
 use crate::quic::dial::HELLO_BYTES_MAX;
 use crate::quic::error::StartError;
 use crate::quic::error::{Refusal, RefusalCode};
 use crate::quic::frame::{Frame, FrameReader, put_frame};
+use crate::quic::path::tcp_entrance::TcpEntrance;
 use crate::quic::tls::{self, Credentials, Protocol};
 use crate::quic::{self, Acceptor, Endpoint};
 use bytes::{Bytes, BytesMut};
@@ -349,10 +349,8 @@ impl ClientListener {
         }
         let endpoint = quic::listen(bind, Protocol::Client, credentials)
             .map_err(|cause| StartError::Bind { address: bind, cause })?;
-        let (entrance, server) = (TcpEntrance::new(), quic::server_config(Protocol::Client, credentials));
-        let tunnelled =
-            quic::endpoint_on(entrance.socket.clone(), credentials.endpoint_config(Protocol::Client), Some(server))
-                .map_err(|cause| StartError::Bind { address: bind, cause })?;
+        let (entrance, tunnelled) = TcpEntrance::new(Protocol::Client, credentials)
+            .map_err(|cause| StartError::Bind { address: bind, cause })?;
         let own_budget = || Budget::without_reserve(limits.request_bytes_total_max.max(limits.frame_bytes_max()));
         let (request_bytes, unread_bytes) = service.memory().unwrap_or_else(|| (own_budget(), Arc::default()));
         let watches = Arc::new(Semaphore::new(limits.watches_total_max));

@@ -11,6 +11,5 @@ pub(crate) mod renewal;
 pub(crate) mod requests;
 pub(crate) mod response_stream;
 pub(crate) mod sharing;
-pub(crate) mod tcp_entrance;
 pub(crate) mod watch;
 pub(crate) mod watch_stream;

@@ -5,8 +5,8 @@ use crate::quic::dial::HELLO_BYTES_MAX;
 use crate::quic::error::ConnectError;
 use crate::quic::frame::{FrameReader, put_frame};
 use crate::quic::lookup::look_up;
-use crate::quic::path::Path;
-use crate::quic::tunnel::{put_datagram, read_datagram};
+use crate::quic::path::tunnel::{put_datagram, read_datagram};
+use crate::quic::path::{Path, open_tunnel};
 use crate::quic::{self, DATAGRAM_BYTES_MAX, IDLE_TIMEOUT};
 use bytes::BytesMut;
 use prost::Message as _;
@@ -14,8 +14,9 @@ use protocol::proto::client as wire;
 use quinn::{Connection, RecvStream, SendStream};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use tokio::io::BufReader;
-use tokio::net::UdpSocket;
+use std::time::Duration;
+use tokio::io::{AsyncWriteExt, BufReader, copy};
+use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 /// The maximum number of relays of one node. Each needs a file descriptor.
@@ -25,6 +26,8 @@ pub(crate) const RELAYS_PER_CONNECTION_MAX: usize = 128;
 /// A client's larger datagrams are dropped, so that it does not settle on a size that the network
 /// between the members has to fragment.
 const RELAYED_BYTES_MAX: usize = 1452;
+/// How long one path to a member may stay silent before the next path is tried.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Asks the node at the other end of `connection` for a path to the member at `address`.
 pub(crate) async fn open(connection: &Connection, address: &str) -> Result<Path, ConnectError> {
@@ -79,7 +82,13 @@ impl Target {
         let mut receive = BufReader::new(receive);
         let first = timeout(IDLE_TIMEOUT, read_datagram(&mut receive)).await??;
         // A name may have an address on which the member does not listen, such as `::1`.
-        while !self.others.is_empty() && self.refuses(&first).await {
+        while self.refuses(&first).await {
+            if let Ok(Ok(tunnel)) = timeout(RESPONSE_TIMEOUT, open_tunnel(self.socket.peer_addr()?)).await {
+                return relay_over_tcp(tunnel, &first, send, receive).await;
+            }
+            if self.others.is_empty() {
+                break;
+            }
             self = Target::first_of(self.others)?;
         }
         self.socket.send(&first).await?;
@@ -94,7 +103,7 @@ impl Target {
             self.socket.send(datagram).await?;
             self.socket.peek(&mut [0]).await
         };
-        !matches!(timeout(IDLE_TIMEOUT / 8, responds).await, Ok(Ok(_)))
+        !matches!(timeout(RESPONSE_TIMEOUT, responds).await, Ok(Ok(_)))
     }
 
     async fn to_member(&self, mut receive: BufReader<RecvStream>) -> io::Result<()> {
@@ -114,5 +123,22 @@ impl Target {
             put_datagram(&mut out, &datagram[..length]);
             send.write_chunk(out.freeze()).await?;
         }
+    }
+}
+
+/// A relay and a tunnel frame their datagrams in the same way.
+async fn relay_over_tcp(
+    mut tunnel: TcpStream,
+    first: &[u8],
+    mut send: SendStream,
+    mut receive: BufReader<RecvStream>,
+) -> io::Result<()> {
+    let mut out = BytesMut::new();
+    put_datagram(&mut out, first);
+    tunnel.write_all(&out).await?;
+    let (mut reader, mut writer) = tunnel.split();
+    tokio::select! {
+        ended = copy(&mut receive, &mut writer) => ended.map(drop),
+        ended = copy(&mut reader, &mut send) => ended.map(drop),
     }
 }

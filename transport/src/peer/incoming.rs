@@ -9,10 +9,11 @@ use crate::peer::{Inbound, Shared, kind};
 use crate::quic::dial::HELLO_BYTES_MAX;
 use crate::quic::error::{Refusal, RefusalCode};
 use crate::quic::frame::{Frame, FrameError, FrameReader, put_extended_frame};
+use crate::quic::path::tcp_entrance::TcpEntrance;
 use crate::quic::tls;
-use crate::quic::{self, Acceptor, Endpoint};
+use crate::quic::{self, Acceptor};
 use bytes::{Bytes, BytesMut};
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt};
 use pki::Role;
 use prost::Message as _;
 use protocol::InboundPermit;
@@ -78,15 +79,21 @@ impl Drop for Registration {
     }
 }
 
-pub(crate) async fn run(acceptor: Arc<Acceptor>, incoming: Arc<Incoming>, endpoint: Endpoint) {
+/// Accepts the connections of an endpoint. They arrive in tunnels if there is an `entrance`.
+pub(crate) async fn run(
+    acceptor: Arc<Acceptor>,
+    incoming: Arc<Incoming>,
+    endpoint: quinn::Endpoint,
+    entrance: Option<Arc<TcpEntrance>>,
+) {
     let greeter = incoming.clone();
-    acceptor
-        .run(
-            endpoint.quic,
-            move |connection| greet(greeter.clone(), connection),
-            move |greeted| serve(incoming.clone(), greeted),
-        )
-        .await;
+    let greet = move |connection: Connection| {
+        let entrance = entrance.clone();
+        let remote = connection.remote_address();
+        greet(greeter.clone(), connection).map(move |greeted| Ok((greeted?, entrance.and_then(|it| it.hold(remote)))))
+    };
+    let serve = move |(greeted, tunnel)| serve(incoming.clone(), greeted).map(move |()| drop(tunnel));
+    acceptor.run(endpoint, greet, serve).await;
 }
 
 async fn greet(incoming: Arc<Incoming>, connection: Connection) -> Result<Greeted, String> {

@@ -25,12 +25,15 @@
 //! is no other guarantee: any message may be lost.
 
 pub(crate) mod convert;
+mod dialler;
 pub(crate) mod incoming;
 pub(crate) mod introduction;
 pub(crate) mod memory;
 pub(crate) mod outgoing;
+mod quality;
 pub(crate) mod roster;
 pub(crate) mod snapshot;
+mod tcp_port;
 
 use crate::client::listener::{ClientListener, ClientPort};
 use crate::peer::introduction::Introductions;
@@ -38,6 +41,8 @@ use crate::peer::roster::Roster;
 use crate::peer::snapshot::SnapshotSource;
 use crate::quic::error::Refusal;
 use crate::quic::error::StartError;
+use crate::quic::path::PathOrder;
+use crate::quic::path::tcp_entrance::TcpEntrance;
 use crate::quic::tls::{Credentials, Protocol};
 use crate::quic::{self, Acceptor, Endpoint};
 use bytes::Bytes;
@@ -48,6 +53,7 @@ use pki::ClusterId;
 use protocol::InboundPermit;
 use protocol::PeerSet;
 use protocol::Reception;
+use protocol::internal::operations::LinkInUse;
 use protocol::internal::replica::ReplicaMessage;
 use quinn::VarInt;
 use raft::{Message, NodeId};
@@ -57,6 +63,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 
 /// Frame kinds of the peer protocol.
 pub(crate) mod kind {
@@ -273,6 +280,7 @@ pub(crate) struct Shared {
     pub(crate) address: Mutex<String>,
     pub(crate) is_leading: AtomicBool,
     pub(crate) limits: PeerLimits,
+    pub(crate) order: PathOrder,
     pub(crate) handler: InboundHandler,
     pub(crate) votes: VoteHandler,
     pub(crate) replica: OnceLock<ReplicaHandler>,
@@ -288,6 +296,10 @@ pub struct PeerLinks {
     shared: Arc<Shared>,
     roster: Arc<Roster>,
     endpoint: Endpoint,
+    entrance: Arc<TcpEntrance>,
+    /// Accepts the connections in the tunnels of `entrance`.
+    tunnelled: quinn::Endpoint,
+    tcp_port: Mutex<JoinSet<()>>,
 }
 
 impl PeerLinks {
@@ -322,9 +334,23 @@ impl PeerLinks {
         votes: VoteHandler,
         introductions: Option<Arc<dyn Introductions>>,
     ) -> Result<PeerLinks, StartError> {
+        PeerLinks::start_on(PathOrder::UdpFirst, config, handler, votes, introductions)
+    }
+
+    /// Like [`start_with_introductions`](PeerLinks::start_with_introductions), with a choice of paths.
+    #[doc(hidden)]
+    pub fn start_on(
+        order: PathOrder,
+        config: PeerConfig,
+        handler: InboundHandler,
+        votes: VoteHandler,
+        introductions: Option<Arc<dyn Introductions>>,
+    ) -> Result<PeerLinks, StartError> {
         let identity = config.credentials.identity().clone();
         let id = identity.node_id().ok_or_else(|| StartError::NotANode { identity: identity.to_string() })?;
         let endpoint = quic::listen(config.bind, Protocol::Peer, &config.credentials)
+            .map_err(|cause| StartError::Bind { address: config.bind, cause })?;
+        let (entrance, tunnelled) = TcpEntrance::new(Protocol::Peer, &config.credentials)
             .map_err(|cause| StartError::Bind { address: config.bind, cause })?;
         let shared = Arc::new(Shared {
             cluster: identity.cluster,
@@ -335,6 +361,7 @@ impl PeerLinks {
             address: Mutex::new(config.address),
             is_leading: AtomicBool::new(false),
             limits: config.limits,
+            order,
             handler,
             votes,
             replica: OnceLock::new(),
@@ -346,10 +373,24 @@ impl PeerLinks {
         let dial = quic::dial_config(Protocol::Peer, &config.credentials);
         let roster = Arc::new(Roster::new(shared.clone(), endpoint.clone(), dial));
         roster.set_peers(config.peers);
-        let incoming = Incoming::new(shared.clone(), roster.clone(), config.snapshots);
+        let incoming = Arc::new(Incoming::new(shared.clone(), roster.clone(), config.snapshots));
         let acceptor = Acceptor::new("peer", incoming::CONNECTIONS_MAX);
-        tokio::spawn(incoming::run(acceptor, Arc::new(incoming), endpoint.clone()));
-        Ok(PeerLinks { shared, roster, endpoint })
+        tokio::spawn(incoming::run(acceptor.clone(), incoming.clone(), endpoint.quic.clone(), None));
+        tokio::spawn(incoming::run(acceptor, incoming, tunnelled.clone(), Some(entrance.clone())));
+        Ok(PeerLinks { shared, roster, endpoint, entrance, tunnelled, tcp_port: Mutex::default() })
+    }
+
+    /// Accepts the tunnels of peers on a TCP port, in the current runtime.
+    #[doc(hidden)]
+    pub fn serve_tunnels(&self, listener: tokio::net::TcpListener) {
+        self.tcp_port.lock().spawn(tcp_port::accept_tunnels(listener, self.entrance.clone()));
+    }
+
+    /// Describes the link to each peer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_use(&self) -> Vec<LinkInUse> {
+        self.roster.links_in_use()
     }
 
     /// Lets other members send requests to `listener` through the peer port, because a firewall may
@@ -439,7 +480,12 @@ impl PeerLinks {
     pub async fn close_shared(&self) {
         self.close_now();
         // A node that misses the notification notices after the idle timeout.
-        let _notified = tokio::time::timeout(Duration::from_millis(500), self.endpoint.quic.wait_idle()).await;
+        let _notified = tokio::time::timeout(
+            Duration::from_millis(500),
+            futures_util::future::join(self.endpoint.quic.wait_idle(), self.tunnelled.wait_idle()),
+        )
+        .await;
+        self.tcp_port.lock().abort_all();
     }
 
     fn push(&self, to: NodeId, queued: Queued) -> Result<(), SendError> {
@@ -458,7 +504,9 @@ impl PeerLinks {
     fn close_now(&self) {
         self.roster.close();
         let done = Refusal::new(crate::quic::error::RefusalCode::Done, "shutting down");
-        self.endpoint.quic.close(VarInt::from_u32(done.code.code()), done.reason.as_bytes());
+        for endpoint in [&self.endpoint.quic, &self.tunnelled] {
+            endpoint.close(VarInt::from_u32(done.code.code()), done.reason.as_bytes());
+        }
     }
 }
 

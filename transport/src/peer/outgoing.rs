@@ -7,20 +7,18 @@
 //! single message.
 
 use crate::peer::convert;
-use crate::peer::introduction::{Compared, Introduction, IntroductionReply, compare_settings};
+use crate::peer::dialler::{Dialled, Dialler};
+use crate::peer::quality::Quality;
 use crate::peer::{Inbound, PeerLimits, SendError, Shared, kind};
-use crate::quic::dial::{self, TimeLimit};
+use crate::quic::Endpoint;
 use crate::quic::error::{ConnectError, Refusal, RefusalCode};
-use crate::quic::frame::{FrameReader, put_extended_frame, put_frame};
+use crate::quic::frame::put_frame;
 use crate::quic::log_limit::LogLimit;
-use crate::quic::socket::QuicSocket;
+use crate::quic::path::Path;
 use crate::quic::tls::{self, Negotiated};
-use crate::quic::{self, Endpoint};
 use bytes::{Bytes, BytesMut};
-use futures_util::future::{Either, select};
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
-use protocol::Verdict;
 use protocol::internal::PeerResponse;
 use protocol::internal::replica::{ReplicaMessage, replica_message};
 use protocol::proto::peer as wire;
@@ -28,21 +26,16 @@ use quinn::{Connection, SendStream};
 use raft::{Body, Entry, LogPosition, Message, NodeId};
 use std::collections::VecDeque;
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
 /// The maximum number of bytes in one write to QUIC, except for a single larger message.
 const WRITE_BYTES: usize = 256 << 10;
 
-/// The timeout for the handshake and the Hello, on all addresses of a peer together. It is short
-/// because QUIC doubles its retry intervals: a new dial reaches a node that has just started sooner
-/// than the fifth retry of an old dial.
-const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
 /// A dial runs for at least this long before a new dial may replace it.
 const DIAL_TIME_MIN: Duration = Duration::from_millis(250);
 
@@ -52,6 +45,8 @@ const PROBED_TICKS: [u32; 3] = [2, 4, 8];
 const PROBE_TICK: Duration = Duration::from_millis(60);
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// How often a link on a fallback path tries its preferred path.
+const RETURN_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The sending side of the link to one peer.
 pub(crate) struct Outgoing {
@@ -68,6 +63,7 @@ pub(crate) struct Outgoing {
     /// The peer has connected to this node, so a new dial would reach it.
     pub(crate) peer_is_up: Notify,
     negotiated: Mutex<Option<Negotiated>>,
+    pub(crate) quality: Quality,
 }
 
 struct SendQueue {
@@ -163,6 +159,7 @@ impl Outgoing {
             stop: Notify::new(),
             peer_is_up: Notify::new(),
             negotiated: Mutex::new(None),
+            quality: Quality::new(),
         }
     }
 
@@ -263,12 +260,14 @@ async fn run_until_stopped(link: &Outgoing, shared: &Shared, endpoint: &Endpoint
     let log = LogLimit::new();
     let mut last_error = String::new();
     let mut is_replacement = false;
+    let dialler = Dialler { peer: link.peer, shared, endpoint, config, order: shared.order };
     loop {
+        let announced = link.announced.lock().clone().filter(|_| !shared.is_leading.load(Ordering::Relaxed));
         // Neither the backoff nor QUIC's growing retry intervals should keep a restarted peer
         // waiting.
         let mut redial = pin!(async { tokio::join!(link.peer_is_up.notified(), tokio::time::sleep(DIAL_TIME_MIN)) });
         let dialled = tokio::select! {
-            dialled = dial_peer(link, shared, endpoint, config) => dialled,
+            dialled = dialler.dial_either(&link.address, announced) => dialled,
             // A dial is not replaced twice in a row, or distant peers could keep replacing each
             // other's dials.
             _ = &mut redial, if !std::mem::take(&mut is_replacement) => {
@@ -284,12 +283,13 @@ async fn run_until_stopped(link: &Outgoing, shared: &Shared, endpoint: &Endpoint
         };
         shared.reception.send_if_modified(|reception| response.is_some_and(|it| reception.record(link.peer, it)));
         match dialled {
-            Ok(Dialled { connection, address, .. }) => {
-                info!(node = %shared.id, peer = %link.peer, address, "connected to peer");
-                *link.last_dial.lock() = Some(Ok(address));
+            Ok(mut dialled) => {
+                *link.last_dial.lock() = Some(Ok(dialled.address.clone()));
                 backoff.reset();
                 last_error.clear();
-                serve(link, shared, &connection, &endpoint.socket).await;
+                while let Some(preferred) = serve(link, dialler, &dialled).await {
+                    dialled = preferred;
+                }
             }
             Err(error) => {
                 let text = error.to_string();
@@ -308,125 +308,14 @@ async fn run_until_stopped(link: &Outgoing, shared: &Shared, endpoint: &Endpoint
     }
 }
 
-/// A connection whose Hello the peer has answered.
-struct Dialled {
-    connection: Connection,
-    response: PeerResponse,
-    address: String,
-}
-
-/// Dials the peer's address in the membership, and also the address that the peer has announced
-/// (`roster.rs`). An error concerns the address in the membership.
-async fn dial_peer(
-    link: &Outgoing,
-    shared: &Shared,
-    endpoint: &Endpoint,
-    config: &quinn::ClientConfig,
-) -> Result<Dialled, ConnectError> {
-    let dial = async |address: String| {
-        let remotes = crate::internal::look_up(&address).await?;
-        let attempt = |remote| dial_address(link.peer, &address, shared, endpoint, config, remote);
-        let (connection, response) =
-            dial::race_addresses(&address, &remotes, TimeLimit::new(DIAL_TIMEOUT), attempt).await?;
-        Ok(Dialled { connection, response, address })
-    };
-    let announced = link.announced.lock().clone().filter(|_| !shared.is_leading.load(Ordering::Relaxed));
-    let Some(announced) = announced else { return dial(link.address.clone()).await };
-    match select(pin!(dial(link.address.clone())), pin!(dial(announced))).await {
-        Either::Left((Ok(dialled), _)) | Either::Right((Ok(dialled), _)) => Ok(dialled),
-        Either::Left((Err(error), announced)) => announced.await.map_err(|_| error),
-        Either::Right((Err(_), listed)) => listed.await,
-    }
-}
-
-async fn dial_address(
-    peer: NodeId,
-    address: &str,
-    shared: &Shared,
-    endpoint: &Endpoint,
-    config: &quinn::ClientConfig,
-    remote: SocketAddr,
-) -> Result<(Connection, PeerResponse), ConnectError> {
-    let endpoint = quic::dialler_for_node(endpoint, remote).map_err(|cause| ConnectError::socket(address, &cause))?;
-    let connection = dial::handshake(&endpoint, config.clone(), address, remote).await?;
-    let outcome = check_and_greet(&connection, shared, address, peer).await;
-    if let Err(ConnectError::WrongPeer { .. } | ConnectError::PeerIdentity { .. }) = &outcome {
-        Refusal::new(RefusalCode::WrongNode, "a different node responded at the dialled address").close(&connection);
-    }
-    outcome.map(|response| (connection, response))
-}
-
-/// Checks the peer's identity and exchanges Hello. Returns whether the peer considers this node a
-/// member.
-pub(crate) async fn check_and_greet(
-    connection: &Connection,
-    shared: &Shared,
-    address: &str,
-    peer: NodeId,
-) -> Result<PeerResponse, ConnectError> {
-    let hello = wire::Hello {
-        cluster: shared.cluster.as_str().to_owned(),
-        node: shared.id.0,
-        settings_digest: shared.settings_digest,
-        agent: shared.agent.clone(),
-        address: shared.address.lock().clone(),
-        format_max: shared.format_max,
-    };
-    let incarnation = shared.introductions.as_ref().and_then(|introductions| introductions.incarnation());
-    let settings = shared.introductions.as_ref().and_then(|introductions| introductions.settings());
-    let (reply, verdict) = greet(connection, &hello, Introduction { incarnation, settings }, address, peer).await?;
-    if let Some(introductions) = &shared.introductions {
-        introductions.judged(peer, verdict);
-    }
-    if verdict == Verdict::Replaced {
-        let reason = "the peer has recorded a different data directory for this node".to_owned();
-        return Err(ConnectError::Refused { address: address.to_owned(), code: RefusalCode::NotTaken, reason });
-    }
-    (shared.handler)(Inbound::Format { peer, format_max: reply.format_max });
-    Ok(if reply.removed { PeerResponse::Removed } else { PeerResponse::Member })
-}
-
-/// Checks that the other side is `peer` of our cluster, exchanges Hello, and compares the settings.
-/// Also used for snapshots.
-pub(crate) async fn greet(
-    connection: &Connection,
-    hello: &wire::Hello,
-    introduction: Introduction,
-    address: &str,
-    peer: NodeId,
-) -> Result<(wire::HelloReply, Verdict), ConnectError> {
-    let found = tls::identity_of(connection)
-        .map_err(|cause| ConnectError::PeerIdentity { address: address.to_owned(), cause })?;
-    if !tls::is_node(&found, peer) || found.cluster.as_str() != hello.cluster {
-        let wanted = format!("node {peer} of cluster {}", hello.cluster);
-        return Err(ConnectError::WrongPeer { address: address.to_owned(), found, wanted });
-    }
-    let lost = |cause| ConnectError::from_connection(address, &cause);
-    let (mut send, receive) = connection.open_bi().await.map_err(lost)?;
-    let mut out = BytesMut::new();
-    put_extended_frame(&mut out, kind::HELLO, hello, &introduction);
-    send.write_all(&out).await.map_err(|cause| dial::hello_write_error(address, &cause))?;
-    let reply = dial::hello_reply(address, &mut FrameReader::new(receive), kind::HELLO_REPLY).await?;
-    let malformed =
-        |cause: prost::DecodeError| ConnectError::Protocol { address: address.to_owned(), reason: cause.to_string() };
-    let appended = IntroductionReply::decode(reply.body.clone()).map_err(malformed)?;
-    let reply = wire::HelloReply::decode(reply.body).map_err(malformed)?;
-    let ours = Compared { node: hello.node, digest: hello.settings_digest, settings: introduction.settings.as_ref() };
-    let theirs = Compared { node: peer.0, digest: reply.settings_digest, settings: appended.settings.as_ref() };
-    compare_settings(&ours, &theirs).map_err(|reason| ConnectError::Refused {
-        address: address.to_owned(),
-        code: RefusalCode::SettingsDiffer,
-        reason,
-    })?;
-    debug!(%peer, agent = reply.agent, "peer responded");
-    Ok((reply, appended.into()))
-}
-
-/// Runs the streams of one connection until it ends.
-async fn serve(link: &Outgoing, shared: &Shared, connection: &Connection, socket: &QuicSocket) {
+/// Runs the streams of one connection until it ends. Returns the connection that replaces a fallback.
+async fn serve(link: &Outgoing, dialler: Dialler<'_>, dialled: &Dialled) -> Option<Dialled> {
+    let Dialled { connection, path, address, .. } = dialled;
+    let shared = dialler.shared;
+    info!(node = %shared.id, peer = %link.peer, address, over_tcp = path.is_tunnel(), "connected to peer");
     let streams =
         async { Ok::<_, quinn::ConnectionError>((connection.open_uni().await?, connection.open_uni().await?)) };
-    let Ok((control, bulk)) = streams.await else { return };
+    let (control, bulk) = streams.await.ok()?;
     // The control stream is sent first whenever both streams have data. The call fails only for a
     // closed stream, and then its writes report the error.
     let _priority = control.set_priority(1);
@@ -434,23 +323,42 @@ async fn serve(link: &Outgoing, shared: &Shared, connection: &Connection, socket
     link.open(tls::negotiated(connection, &peer));
     shared.counters.connects.fetch_add(1, Ordering::Relaxed);
     (shared.handler)(Inbound::Connected(link.peer));
+    let mut replacement = None;
     let cause = tokio::select! {
         cause = connection.closed() => cause.to_string(),
-        cause = socket.port_closed(connection, tls::Protocol::Peer) => cause,
-        never = probe_when_quiet(connection, socket) => match never {},
+        cause = path.lost(connection, tls::Protocol::Peer) => cause,
+        never = probe_when_quiet(connection, path) => match never {},
+        never = link.quality.measure(connection, path.is_tunnel()) => match never {},
+        preferred = dial_preferred_path(dialler, address), if path.is_tunnel() != dialler.order.prefers_tcp() => {
+            replacement = Some(preferred);
+            "the preferred path works again".to_owned()
+        }
         cause = write_queue(&link.control, control, shared) => cause,
         cause = write_queue(&link.bulk, bulk, shared) => cause,
     };
     let lost = link.close();
+    link.quality.on_disconnect();
     shared.counters.lost.fetch_add(lost as u64, Ordering::Relaxed);
     Refusal::new(RefusalCode::Done, cause.as_str()).close(connection);
     info!(node = %shared.id, peer = %link.peer, cause, lost, "connection to peer ended");
     (shared.handler)(Inbound::Disconnected(link.peer));
+    replacement
+}
+
+async fn dial_preferred_path(dialler: Dialler<'_>, address: &str) -> Dialled {
+    let dialler = Dialler { order: dialler.order.without_fallback(), ..dialler };
+    loop {
+        tokio::time::sleep(RETURN_INTERVAL).await;
+        if let Ok(dialled) = dialler.dial(address).await {
+            return dialled;
+        }
+    }
 }
 
 /// Probes an idle connection. A follower sends only in response to its leader, so without probes it
 /// would not notice that the leader's port has closed.
-async fn probe_when_quiet(connection: &Connection, socket: &QuicSocket) -> Infallible {
+async fn probe_when_quiet(connection: &Connection, path: &Path) -> Infallible {
+    let Path::Udp(Endpoint { socket, .. }) = path else { return std::future::pending().await };
     let (mut frames, mut quiet_ticks) = (0, 0_u32);
     loop {
         tokio::time::sleep(PROBE_TICK).await;

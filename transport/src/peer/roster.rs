@@ -30,6 +30,7 @@ use crate::quic::Endpoint;
 use crate::quic::error::{Refusal, RefusalCode};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use protocol::PeerSet;
+use protocol::internal::operations::LinkInUse;
 use raft::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -109,6 +110,15 @@ impl Roster {
     /// Returns the link to `peer`.
     pub(crate) fn link(&self, peer: NodeId) -> Option<Arc<Outgoing>> {
         self.read().links.get(&peer).cloned()
+    }
+
+    pub(crate) fn links_in_use(&self) -> Vec<LinkInUse> {
+        let prefers_tcp = self.shared.order.prefers_tcp();
+        self.read()
+            .links
+            .iter()
+            .map(|(peer, link)| LinkInUse { to: peer.0, prefers_tcp, ..link.quality.report() })
+            .collect()
     }
 
     /// Returns the reason if `peer` may not connect.

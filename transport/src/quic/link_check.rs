@@ -5,6 +5,7 @@
 //! datagram of QUIC's minimum size with an unknown version, which a node must answer (RFC 9000 §6).
 
 use crate::quic::lookup::look_up_timed;
+use crate::quic::path::PathOrder;
 use crate::quic::tls::Protocol;
 use crate::{ClientConnection, ConnectError, Credentials};
 use nix::errno::Errno;
@@ -33,12 +34,13 @@ type Fault = (String, &'static str);
 
 /// Tests the link to `address`, which is a peer port if the credentials belong to a node. The same
 /// machine should have a TCP port at `tcp_port`, or at least refuse connections there. `id` is the node
-/// that should respond, if it is known.
+/// that should respond, if it is known. Unless the sender `prefers_tcp`, only UDP counts.
 pub async fn check_link(
     to: &str,
     id: Option<u64>,
     address: &str,
     tcp_port: Option<u16>,
+    prefers_tcp: bool,
     credentials: &Credentials,
 ) -> Link {
     let mut link = Link { to: to.to_owned(), address: address.to_owned(), ..Link::default() };
@@ -49,7 +51,7 @@ pub async fn check_link(
     let (failure, next) = match found {
         Err(_) => (format!("the DNS lookup did not finish within {} s", LOOKUP_TIMEOUT.as_secs()), check_name),
         Ok((Err(error), _)) => (error.to_string(), check_name),
-        Ok((Ok(remotes), _)) => match measure(&mut link, credentials).await {
+        Ok((Ok(remotes), _)) => match measure(&mut link, prefers_tcp, credentials).await {
             Ok(found) if id.is_none_or(|id| id == found) => return link,
             Ok(found) => {
                 link.round_trip_us = None;
@@ -65,10 +67,11 @@ pub async fn check_link(
 }
 
 /// Connects, and measures the round-trip time and the offset of the clocks. Returns the node's ID.
-async fn measure(link: &mut Link, credentials: &Credentials) -> Result<u64, ConnectError> {
+async fn measure(link: &mut Link, prefers_tcp: bool, credentials: &Credentials) -> Result<u64, ConnectError> {
     let port = if credentials.identity().node_id().is_some() { Protocol::Peer } else { Protocol::Client };
+    let order = if prefers_tcp { PathOrder::TcpFirst } else { PathOrder::UdpOnly };
     let (connection, hello) =
-        ClientConnection::connect_to_port(port, false, &link.address, credentials, STEP_TIMEOUT, None).await?;
+        ClientConnection::connect_to_port(port, order, &link.address, credentials, STEP_TIMEOUT, None).await?;
     let (sent, began) = (SystemTime::now(), Instant::now());
     let reply = timeout(STEP_TIMEOUT, connection.maintain(&Request { kind: Some(Kind::Report(Empty {})) })).await;
     let reply = reply.map_err(|_| ConnectError::TimedOut { address: link.address.clone(), after: STEP_TIMEOUT })?;

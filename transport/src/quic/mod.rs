@@ -16,12 +16,13 @@
 //! a few MiB. Keep-alives are sent every second, and the idle timeout is a few seconds. The timeout
 //! is that short because QUIC sends no reset when a process is killed, and the process's machine
 //! may not report the closed port either (`socket.rs`). After a restart, the process resets
-//! connections that it does not know. Connection migration is disabled for peers: a node whose
-//! address changes dials again and is checked again.
+//! connections that it does not know. A connection survives a change of the dialling side's address
+//! (RFC 9000 §9).
 //!
 //! Per-address limits are not supported.
 
 pub(crate) mod alert;
+mod congestion;
 pub(crate) mod dial;
 pub(crate) mod error;
 mod etcd_clients;
@@ -33,9 +34,9 @@ pub(crate) mod lookup;
 pub(crate) mod path;
 pub(crate) mod socket;
 pub(crate) mod tls;
-pub(crate) mod tunnel;
 pub(crate) mod verifier;
 
+use crate::quic::congestion::MinimumWindow;
 use crate::quic::error::{Refusal, RefusalCode};
 use crate::quic::log_limit::LogLimit;
 use crate::quic::socket::QuicSocket;
@@ -75,6 +76,12 @@ const ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_millis(5);
 /// A link between nodes carries messages in one direction, so none of its acknowledgements can travel
 /// with a message. This is the longest delay that quinn accepts on a fast network.
 const PEER_ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_millis(25);
+/// A packet counts as lost by its age alone, however many packets have overtaken it (RFC 8985).
+const LOST_AFTER_ROUND_TRIPS: f32 = 1.5;
+/// The minimum congestion window for the messages that a node sends to a peer.
+const PEER_CONGESTION_WINDOW_BYTES_MIN: u64 = 128 << 10;
+/// Snapshots and clients have a smaller minimum, so that they yield to those messages.
+const CONGESTION_WINDOW_BYTES_MIN: u64 = 50 << 10;
 /// The maximum datagram size, for paths with jumbo frames. quinn sends ten datagrams in one call,
 /// and together they must fit in 64 KiB.
 pub(crate) const DATAGRAM_BYTES_MAX: u16 = 6500;
@@ -127,16 +134,16 @@ pub(crate) fn ping(connection: &Connection, protocol: Protocol) {
     connection.set_receive_window(window.into());
 }
 
-fn transport(protocol: Protocol) -> Arc<TransportConfig> {
+fn transport(protocol: Protocol, window_bytes_min: u64) -> Arc<TransportConfig> {
     let (stream_window, window) = windows(protocol);
     let idle = IDLE_TIMEOUT.try_into().expect("a few seconds fit QUIC's variable-length integer");
-    let mut congestion = quinn::congestion::CubicConfig::default();
-    congestion.initial_window(INITIAL_CONGESTION_WINDOW_BYTES);
     let (mut acknowledgements, mut datagrams) = (AckFrequencyConfig::default(), quinn::MtuDiscoveryConfig::default());
     acknowledgements.ack_eliciting_threshold(UNACKNOWLEDGED_PACKETS.into()).max_ack_delay(Some(match protocol {
         Protocol::Peer => PEER_ACKNOWLEDGEMENT_DELAY,
         Protocol::Client => ACKNOWLEDGEMENT_DELAY,
     }));
+    // A gap is reported at once, because the sender needs an acknowledgement to detect a loss.
+    acknowledgements.reordering_threshold(1_u32.into());
     datagrams.upper_bound(DATAGRAM_BYTES_MAX);
     let mut config = TransportConfig::default();
     config
@@ -157,14 +164,13 @@ fn transport(protocol: Protocol) -> Arc<TransportConfig> {
         }))
         .mtu_discovery_config(Some(datagrams))
         .ack_frequency_config(Some(acknowledgements))
-        .congestion_controller_factory(Arc::new(congestion))
+        .congestion_controller_factory(Arc::new(MinimumWindow(window_bytes_min)))
+        .packet_threshold(u32::MAX)
+        .time_threshold(LOST_AFTER_ROUND_TRIPS)
         .datagram_receive_buffer_size(None)
         .send_fairness(true);
     Arc::new(config)
 }
-
-// This window is large enough to send a whole append in the first round trip of an idle connection.
-const INITIAL_CONGESTION_WINDOW_BYTES: u64 = 256 << 10;
 
 fn new_socket(domain: Domain) -> io::Result<Socket> {
     Socket::new(domain, socket2::Type::DGRAM, Some(socket2::Protocol::UDP))
@@ -229,8 +235,7 @@ pub(crate) fn listen(bind: SocketAddr, protocol: Protocol, credentials: &Credent
 pub(crate) fn server_config(protocol: Protocol, credentials: &Credentials) -> quinn::ServerConfig {
     let mut server = quinn::ServerConfig::with_crypto(credentials.server_config(protocol));
     server
-        .transport_config(transport(protocol))
-        .migration(protocol == Protocol::Client)
+        .transport_config(transport(protocol, CONGESTION_WINDOW_BYTES_MIN))
         .max_incoming(INCOMING_MAX)
         .incoming_buffer_size(INCOMING_BUFFER_BYTES)
         .incoming_buffer_size_total(INCOMING_BUFFER_TOTAL_BYTES);
@@ -273,14 +278,20 @@ pub(crate) fn plain(address: SocketAddr) -> SocketAddr {
 /// Returns the configuration for dialling.
 pub(crate) fn dial_config(protocol: Protocol, credentials: &Credentials) -> quinn::ClientConfig {
     let mut config = quinn::ClientConfig::new(credentials.client_config(protocol));
-    config.transport_config(transport(protocol));
+    config.transport_config(transport(
+        protocol,
+        match protocol {
+            Protocol::Peer => PEER_CONGESTION_WINDOW_BYTES_MIN,
+            Protocol::Client => CONGESTION_WINDOW_BYTES_MIN,
+        },
+    ));
     config
 }
 
 /// Returns the configuration for dialling without a certificate.
 pub(crate) fn enrolment_config() -> quinn::ClientConfig {
     let mut config = quinn::ClientConfig::new(crate::quic::tls::enrolment_config());
-    config.transport_config(transport(Protocol::Client));
+    config.transport_config(transport(Protocol::Client, CONGESTION_WINDOW_BYTES_MIN));
     config
 }
 

@@ -227,6 +227,19 @@ groups:
             delete unneeded keys, or add disk space.
             See "Disk reserve" in docs/operations/storage.md.
 
+      - alert: RaftkvNeedsAttention
+        expr: |-
+          max by (job, kind, member) (
+            raftkv_health_problem{kind=~"damaged|file_unusable|inodes_low|certificate_expires|link_.*"}
+          )
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: Node {{ $labels.member }} has the problem {{ $labels.kind }}.
+          description: >-
+            The cluster still works. `raftkv-cli status` shows the cause and the next step. Do not restart a damaged node.
+            See "A running node finds damage" in docs/operations/troubleshooting.md.
+
       - alert: RaftkvNearLimit
         expr: max by (job, member) (raftkv_health_problem{kind="near_limit"})
         for: 1m

@@ -68,6 +68,7 @@ spec:
               {{- include "raftkv.selector" . | nindent 14 }}
       ports:
         - { port: 7421, protocol: UDP }
+        - { port: 7421, protocol: TCP }
     - from:
         - podSelector:
             matchLabels:

@@ -66,7 +66,8 @@ pub(crate) async fn run(arguments: &DoctorArguments, globals: &Globals) -> Resul
         .map(|line| (name_of(line), line.member.as_ref().map(|it| it.id), &line.address, line.status.is_ok()))
         .chain(others.into_iter().map(|(address, responds)| ("an endpoint", None, address, responds)));
     let from_here = async |(name, id, address, responds): (&str, Option<u64>, &String, bool)| {
-        let link = check_link(name, id.filter(|_| !endpoints.contains(address)), address, None, &credentials).await;
+        let link =
+            check_link(name, id.filter(|_| !endpoints.contains(address)), address, None, false, &credentials).await;
         let is_indirect = link.round_trip_us.is_none() && has_entrance && responds;
         Tested { from: "this client".to_owned(), link, is_indirect }
     };
@@ -204,6 +205,19 @@ impl Tested {
         printable(text.as_bytes(), usize::MAX)
     }
 
+    /// Describes the connection that carries the messages between two nodes.
+    fn describe_use(&self) -> String {
+        let Some(link) = &self.link.in_use else { return "-".to_owned() };
+        let Some(micros) = link.round_trip_us else { return "not connected".to_owned() };
+        let path = if link.is_tcp { "TCP" } else { "UDP" };
+        let loss = if link.loss_per_mille > 0 {
+            format!(", {:.1} % lost", link.loss_per_mille as f64 / 10.0)
+        } else {
+            String::new()
+        };
+        format!("{path}, {:.1} ms{loss}", micros as f64 / 1000.0)
+    }
+
     fn object(&self) -> Value {
         let faults = self.faults().into_iter().map(|(cause, next)| json!({ "cause": cause, "next": next }));
         json!({
@@ -214,6 +228,11 @@ impl Tested {
             "round_trip_us": self.link.round_trip_us,
             "clock_offset_ms": self.link.clock_offset_ms,
             "is_indirect": self.is_indirect,
+            "in_use": self.link.in_use.filter(|it| it.round_trip_us.is_some()).map(|it| json!({
+                "path": if it.is_tcp { "tcp" } else { "udp" },
+                "round_trip_us": it.round_trip_us,
+                "loss": it.loss_per_mille as f64 / 1000.0,
+            })),
             "faults": faults.collect::<Value>(),
         })
     }
@@ -223,7 +242,11 @@ impl Tested {
         let result = match round_trip {
             None if self.is_indirect => "indirect",
             None => "fails",
-            Some(_) if self.faults().is_empty() => "ok",
+            Some(_)
+                if self.faults().is_empty() && !self.link.in_use.is_some_and(|it| it.is_lossy || it.is_congested) =>
+            {
+                "ok"
+            }
             Some(_) => "warning",
         };
         [&self.from, &self.link.to, &self.link.address, result, round_trip.as_deref().unwrap_or("-")]
@@ -237,7 +260,8 @@ fn print(out: &mut dyn Write, links: &[Tested], format: Format) -> io::Result<()
         Format::Plain => links.iter().try_for_each(|link| writeln!(out, "{}", link.row().join("\t"))),
         Format::Table => write_table(
             out,
-            table(&["FROM", "TO", "ADDRESS", "RESULT", "ROUND TRIP"]).add_rows(links.iter().map(Tested::row)),
+            table(&["FROM", "TO", "ADDRESS", "RESULT", "ROUND TRIP", "IN USE"])
+                .add_rows(links.iter().map(|it| it.row().into_iter().chain([it.describe_use()]).collect::<Vec<_>>())),
         ),
     }
 }

@@ -51,7 +51,7 @@ pub(crate) struct SaveArguments {
     /// The consistency level. A stale snapshot needs no quorum, but may lack the latest writes
     #[arg(long, default_value = "linearizable", value_parser = ["linearizable", "stale"])]
     level: String,
-    /// Have the node read every row first, to detect corruption on its disk
+    /// Have a node of version 0.2 or older read every row first. Newer nodes always do
     #[arg(long)]
     check: bool,
 }

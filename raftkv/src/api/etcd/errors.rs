@@ -108,7 +108,7 @@ pub(crate) fn status_of(refusal: Refusal) -> Status {
         Refusal::NoCredential => user_empty(),
         Refusal::InvalidLogin => invalid_auth_token(),
         Refusal::Forbidden(why) => Status::permission_denied(why),
-        Refusal::Behind => try_another_member(),
+        Refusal::Behind | Refusal::Unfit => try_another_member(),
         Refusal::Quota(_) => Status::resource_exhausted(format!("etcdserver: {refusal}")),
         Refusal::ShareUsedUp(_) | Refusal::Overloaded => limit_reached(&refusal.to_string()),
         Refusal::Busy(why) => Status::unavailable(why),

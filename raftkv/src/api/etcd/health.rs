@@ -44,6 +44,10 @@ pub(crate) async fn health(api: State<Arc<EtcdService>>, ticket: Ticket, uri: Ur
 impl EtcdService {
     /// Returns the reason why clients cannot be served, in etcd's wording.
     async fn unhealthy_reason(&self, ticket: &Ticket, stale: bool, full: bool) -> Option<String> {
+        // Liveness probes use the serializable check, and a restart would not help.
+        if !stale && let Some(reason) = self.diagnostics.health.unfitness() {
+            return Some(format!("RANGE ERROR:{}", reason.trim_end()));
+        }
         let Some(status) = ticket.status().await.ok().filter(|_| !self.gate.draining.has_begun()) else {
             return Some("RANGE ERROR:etcdserver: server stopped".to_owned());
         };

@@ -52,7 +52,7 @@ pub(crate) struct Arguments {
     /// Verify the new backup, then keep only this many backups of the cluster [default: keep all]
     #[arg(long, env = "RAFTKV_BACKUP_KEEP", value_name = "COUNT")]
     keep: Option<NonZeroUsize>,
-    /// Verify the backup: the node reads every row, and the stored file is read back
+    /// Read the stored file back, and verify it
     #[arg(long)]
     check: bool,
     /// Keep running, and store all changes every few seconds, so that `raftkv restore --at` can restore any time

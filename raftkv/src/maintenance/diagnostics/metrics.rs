@@ -17,6 +17,7 @@ use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
+use protocol::internal::operations::LinkInUse;
 use raft::Role;
 use replica::internal::driver::DriverStatus;
 use serde_json::json;
@@ -51,6 +52,7 @@ pub(crate) async fn metrics_page(
     scrape.of_raft(&driver);
     scrape.of_peers(&driver, &diagnostics.metrics);
     scrape.of_links(&diagnostics.links.counts());
+    scrape.of_connections(&diagnostics.links.in_use());
     scrape.of_requests(diagnostics, &driver);
     scrape.of_limits(&node.limit_uses(driver.role == Role::Leader), ticket.may_see_holders());
     scrape.of_state(&status, &disk);
@@ -252,6 +254,22 @@ impl Scrape {
         );
     }
 
+    fn of_connections(&mut self, links: &[LinkInUse]) {
+        let each = |value: fn(&LinkInUse) -> f64| {
+            links.iter().filter(|it| it.round_trip_us.is_some()).map(move |it| (it.to.to_string(), value(it)))
+        };
+        let round_trips = each(|it| it.round_trip_us.unwrap_or(0) as f64 / 1e6);
+        self.gauges("link_round_trip_seconds", "Round-trip time of the connection to a peer", "peer", round_trips);
+        let losses = each(|it| it.loss_per_mille as f64 / 1e3);
+        self.gauges(
+            "link_loss_ratio",
+            "Share of the packets to a peer that were lost in the last 10 s",
+            "peer",
+            losses,
+        );
+        self.gauges("link_over_tcp", "1 if the connection to a peer uses TCP", "peer", each(|it| it.is_tcp.into()));
+    }
+
     fn of_requests(&mut self, diagnostics: &Diagnostics, driver: &DriverStatus) {
         let (node, metrics) = (&diagnostics.local_node, &diagnostics.metrics);
         node.times.register(&mut self.0);
@@ -322,6 +340,12 @@ impl Scrape {
             "backed_up_through_timestamp_seconds",
             "Time up to which a continuous backup has all changes as a Unix timestamp, or 0 if there is none",
             diagnostics.health.backed_up_through().unwrap_or(0),
+        );
+        let verified_at = diagnostics.local_node.findings.lock().verified_at;
+        self.gauge(
+            "last_scrub_timestamp_seconds",
+            "Start of the latest scrub that found the state intact as a Unix timestamp, or 0 if there is none",
+            verified_at.map_or(0, |at| (crate::clock::wall_clock_ms() / 1000).saturating_sub(at.elapsed().as_secs())),
         );
         let dropped = diagnostics.local_node.access_log.dropped_lines();
         self.counter("dropped_access_log_lines", "Number of lines that are missing from the access log", dropped);

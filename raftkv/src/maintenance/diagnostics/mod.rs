@@ -12,7 +12,7 @@ use crate::service::local_node::LocalNode;
 use axum::http::HeaderMap;
 use futures_util::future::join_all;
 use prometheus_client::registry::Registry;
-use protocol::internal::operations::Diagnosis;
+use protocol::internal::operations::{Diagnosis, Link};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -48,7 +48,11 @@ impl Diagnostics {
             // The HTTPS port usually has the number of the client port.
             let tcp_port = check_address(&member.client_address).ok().map(|(_, port)| port);
             let credentials = self.certificates.credentials();
-            checks.push(check_link(&member.name, Some(member.id), &member.peer_address, tcp_port, credentials));
+            let prefers_tcp = self.local_node.peer_paths.prefers_tcp();
+            let in_use = self.links.in_use().into_iter().find(|link| link.to == member.id);
+            let check =
+                check_link(&member.name, Some(member.id), &member.peer_address, tcp_port, prefers_tcp, credentials);
+            checks.push(async move { Link { in_use, ..check.await } });
         }
         let metrics = timeout(METRICS_TIMEOUT, metrics_page(self, ticket, HeaderMap::new()));
         let (links, metrics) = tokio::join!(join_all(checks), metrics);

@@ -16,14 +16,24 @@ use tokio::sync::watch;
 
 /// The number of certificates that a node remembers.
 const SEEN_MAX: usize = 4096;
+const DAY_SECONDS: u64 = 24 * 3600;
+/// A certificate counts as in use for this long after a connection, because some programs connect for each request.
+const IN_USE_SECONDS: u64 = 600;
 
 /// Remembers the certificates of clients, and ends the connections of revoked certificates.
 pub(crate) struct ClientCertificates {
     shared: Arc<SharedState>,
     access_log: Arc<AccessLog>,
     rules: watch::Sender<Rules>,
-    /// Each certificate by its ID, with the time of its latest connection.
-    seen: Mutex<BTreeMap<String, (ClientCertificate, u64)>>,
+    /// Each certificate by its ID.
+    seen: Mutex<BTreeMap<String, Seen>>,
+}
+
+struct Seen {
+    certificate: ClientCertificate,
+    last_connected: u64,
+    /// Each open connection holds a reference.
+    connections: Arc<()>,
 }
 
 /// The parts of the state that decide whether a certificate is revoked.
@@ -62,11 +72,12 @@ impl ClientCertificates {
     /// Records a connection. The returned future ends with a reason once its certificate is revoked.
     pub(crate) fn until_revoked(&self, der: &[u8], source: &Source) -> BoxFuture<'static, String> {
         let Some(certificate) = ClientCertificate::parse(der) else { return pending().boxed() };
-        self.remember(certificate.clone());
+        let connection = self.remember(certificate.clone());
         source.attach(certificate.clone());
         let address = source.address();
         let (mut rules, access_log) = (self.rules.subscribe(), self.access_log.clone());
         Box::pin(async move {
+            let _connection = connection;
             loop {
                 let refusal = rules.borrow_and_update().refusal(&certificate);
                 if let Some(reason) = refusal {
@@ -87,7 +98,7 @@ impl ClientCertificates {
 
     pub(crate) fn list(&self) -> wire::ClientCertificates {
         let rules = self.rules.borrow().clone();
-        let describe = |(certificate, last_connected): &(ClientCertificate, u64)| wire::ClientCertificate {
+        let describe = |Seen { certificate, last_connected, .. }: &Seen| wire::ClientCertificate {
             id: certificate.id.clone(),
             user: certificate.user.clone(),
             issued: certificate.issued,
@@ -102,13 +113,50 @@ impl ClientCertificates {
         }
     }
 
-    fn remember(&self, certificate: ClientCertificate) {
+    /// Returns the first of the certificates in use that are about to expire.
+    pub(crate) fn first_to_expire(&self) -> Option<wire::ExpiringCertificate> {
+        let now = unix_seconds(SystemTime::now());
+        let rules = self.rules.borrow().clone();
+        let seen = self.seen.lock();
+        let in_use = seen
+            .values()
+            .filter(|it| Arc::strong_count(&it.connections) > 1 || now < it.last_connected + IN_USE_SECONDS);
+        let expiring = in_use
+            .map(|it| &it.certificate)
+            .filter(|it| expires_soon(it.issued, it.expires, now) && rules.refusal(it).is_none());
+        expiring
+            .min_by_key(|it| it.expires)
+            .map(|it| wire::ExpiringCertificate { expires: it.expires, user: Some(it.user.clone()) })
+    }
+
+    fn remember(&self, certificate: ClientCertificate) -> Arc<()> {
         let mut seen = self.seen.lock();
-        seen.insert(certificate.id.clone(), (certificate, unix_seconds(SystemTime::now())));
-        if seen.len() > SEEN_MAX
-            && let Some(oldest) = seen.values().min_by_key(|(_, time)| *time).map(|(oldest, _)| oldest.id.clone())
+        let connections = seen.remove(&certificate.id).map(|known| known.connections).unwrap_or_default();
+        if seen.len() >= SEEN_MAX
+            && let Some(oldest) = seen.values().min_by_key(|it| it.last_connected).map(|it| it.certificate.id.clone())
         {
             seen.remove(&oldest);
         }
+        let last_connected = unix_seconds(SystemTime::now());
+        seen.insert(certificate.id.clone(), Seen { certificate, last_connected, connections: connections.clone() });
+        connections
+    }
+}
+
+/// Automatic renewals usually happen after two thirds of the lifetime, and an operator needs at least a day. A
+/// certificate that never had a day left is meant to expire.
+fn expires_soon(issued: u64, expires: u64, now: u64) -> bool {
+    let lifetime = expires.saturating_sub(issued);
+    lifetime >= DAY_SECONDS && expires.saturating_sub(now) <= (lifetime / 4).clamp(DAY_SECONDS, 14 * DAY_SECONDS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_warning_period_follows_the_lifetime() {
+        let warned_hours = |hours: u64| (0..hours).filter(|now| expires_soon(0, hours * 3600, now * 3600)).count();
+        assert_eq!([8, 24, 8 * 24, 365 * 24].map(warned_hours), [0, 24, 2 * 24, 14 * 24]);
     }
 }

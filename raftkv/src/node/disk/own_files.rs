@@ -51,12 +51,17 @@ impl OpenedState {
 
     /// Makes the next start ask for a repair, whatever is in the data directory now. `applied` is an
     /// index at which the node had other voters.
-    pub(crate) fn record_displacement(&self, config: &Configuration, applied: LogIndex) -> io::Result<()> {
+    pub(crate) fn record_displacement(
+        &self,
+        config: &Configuration,
+        applied: LogIndex,
+        is_state_damaged: bool,
+    ) -> io::Result<()> {
         let path = &config.node.data_dir;
         let disk = Arc::new(RealDisk::create(path)?);
         // An empty directory counts as a loss anyway, and has nothing to set aside.
         if fs::read_dir(path)?.next().is_some() {
-            let loss = if self.check().is_ok() { Loss::Log } else { Loss::LogAndState };
+            let loss = if self.check().is_ok() && !is_state_damaged { Loss::Log } else { Loss::LogAndState };
             DamageNote::new(disk.clone()).write(loss)?;
         }
         // A start refuses the remains of a directory whose owner it does not know.

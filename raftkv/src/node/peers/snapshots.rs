@@ -6,6 +6,7 @@
 
 use crate::metrics::Metrics;
 use crate::node::blocking::blocking;
+use crate::node::disk::findings::Findings;
 use crate::node::inbox::Inbox;
 use parking_lot::Mutex;
 use raft::{FetchSnapshot, LogPosition, NodeId};
@@ -16,7 +17,7 @@ use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use storage::state::StateStore;
 use transport::{OpenSnapshot, SnapshotSource, describe_directory};
 use transport::{PeerLinks, SnapshotClient};
@@ -33,6 +34,7 @@ pub(crate) struct LocalSnapshots {
     folder: PathBuf,
     open: Mutex<BTreeMap<u64, (NodeId, PathBuf)>>,
     number: AtomicU64,
+    findings: Arc<Findings>,
     metrics: Arc<Metrics>,
 }
 
@@ -42,6 +44,7 @@ impl LocalSnapshots {
         state: Arc<SharedState>,
         folder: &Path,
         metrics: Arc<Metrics>,
+        findings: Arc<Findings>,
     ) -> std::io::Result<LocalSnapshots> {
         match std::fs::remove_dir_all(folder) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
@@ -49,12 +52,17 @@ impl LocalSnapshots {
         }
         std::fs::create_dir_all(folder)?;
         let open = Mutex::new(BTreeMap::new());
-        Ok(LocalSnapshots { state, folder: folder.to_owned(), open, number: AtomicU64::new(1), metrics })
+        Ok(LocalSnapshots { state, folder: folder.to_owned(), open, number: AtomicU64::new(1), metrics, findings })
     }
 }
 
 impl SnapshotSource for LocalSnapshots {
     fn open(&self, peer: NodeId, at_least: LogPosition) -> Result<OpenSnapshot, String> {
+        if let Some(damage) = self.findings.lock().damage() {
+            return Err(format!("its own state is damaged: {damage}"));
+        }
+        // The scrub runs beside the transfer, because a large state takes longer than the receiver waits.
+        self.findings.lock().shipped_at = Some(Instant::now());
         let checkpoint = self.number.fetch_add(1, Ordering::Relaxed);
         let directory = self.folder.join(format!("{checkpoint:06}"));
         {

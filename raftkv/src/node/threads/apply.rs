@@ -17,14 +17,15 @@ use raft::{Entry, LogIndex, LogPosition};
 use replica::internal::apply_worker::ApplyWorker;
 use replica::internal::driver::{ApplyJob, Input, StateFacts};
 use replica::internal::failure::NodeFailure;
+use replica::internal::log_worker;
 use replica::internal::members::Members;
 use replica::internal::peers::PeersNote;
-use replica::internal::shared_state::Published;
+use replica::internal::shared_state::{Published, SharedState};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use storage::state::StateMachine;
-use storage::wal::{LogError, LogReader};
+use storage::wal::LogReader;
 
 /// How often RocksDB is asked for its flushed position.
 const FLUSHED_INTERVAL: Duration = Duration::from_millis(250);
@@ -154,18 +155,17 @@ impl StateWriter {
 }
 
 /// Reads entries for followers that are behind the core's cache. Runs until the channel is closed.
-pub(crate) fn run_loader(log: &LogReader, loads: &Receiver<raft::Load>, driver: &Inbox, failures: &FailureReporter) {
+pub(crate) fn run_loader(
+    log: &LogReader,
+    state: &SharedState,
+    loads: &Receiver<raft::Load>,
+    driver: &Inbox,
+    failures: &FailureReporter,
+) {
     for load in loads {
-        let entries = match log.entries(load.entries, load.bytes_max) {
-            Ok(entries) => entries,
-            // The entries were discarded or replaced in the meantime. The core asks again if it
-            // still needs them.
-            Err(LogError::Compacted { .. } | LogError::NotWritten { .. }) => Vec::new(),
-            Err(error) => {
-                failures.report(NodeFailure::Log(error));
-                return;
-            }
-        };
-        driver.push(Input::Loaded { peer: load.peer, entries });
+        match log_worker::load(log, load, state.published().applied.index) {
+            Ok(inputs) => inputs.into_iter().for_each(|input| driver.push(input)),
+            Err(error) => return failures.report(NodeFailure::Log(error)),
+        }
     }
 }

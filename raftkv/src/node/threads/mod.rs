@@ -4,10 +4,12 @@
 pub(crate) mod apply;
 pub(crate) mod disk;
 pub(crate) mod driver;
+pub(crate) mod file_check;
 pub(crate) mod inline;
 pub(crate) mod log;
 pub(crate) mod pace;
 pub(crate) mod reads;
+pub(crate) mod scrub;
 pub(crate) mod space;
 pub(crate) mod watches;
 pub(crate) mod worker;

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use replica::internal::driver::ReadWaiter;
 use std::io;
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use storage::internal::DiskReads;
 
 const THREADS: usize = 3;
@@ -28,6 +28,8 @@ const READS_PER_JOB: usize = 64;
 pub(crate) struct ReadQueue {
     jobs: Sender<Vec<ReadWaiter>>,
     pace: Arc<Mutex<Pace>>,
+    /// When a job was first seen waiting, if no thread has taken a job since.
+    stuck_since: Arc<Mutex<Option<Instant>>>,
 }
 
 impl ReadQueue {
@@ -36,6 +38,7 @@ impl ReadQueue {
         let ((sender, jobs), pace) = (unbounded(), Arc::<Mutex<Pace>>::default());
         let threads = Arc::new(ReadThreads {
             disk_reads: Arc::default(),
+            stuck_since: Arc::default(),
             disk_queue: OnceLock::new(),
             failures: failures.clone(),
         });
@@ -43,7 +46,7 @@ impl ReadQueue {
             let (threads, jobs, pace) = (threads.clone(), jobs.clone(), pace.clone());
             failures.spawn("reads", move || threads.run(&jobs, &pace))?;
         }
-        Ok(ReadQueue { jobs: sender, pace })
+        Ok(ReadQueue { jobs: sender, pace, stuck_since: threads.stuck_since.clone() })
     }
 
     pub(crate) fn send(&self, mut reads: Vec<ReadWaiter>) {
@@ -73,10 +76,17 @@ impl ReadQueue {
     pub(crate) fn len(&self) -> usize {
         self.jobs.len()
     }
+
+    /// Returns how long all threads have been stuck while jobs wait. It must be called regularly.
+    pub(crate) fn stuck_for(&self) -> Duration {
+        let mut since = self.stuck_since.lock();
+        if self.jobs.is_empty() { Duration::ZERO } else { since.get_or_insert_with(Instant::now).elapsed() }
+    }
 }
 
 struct ReadThreads {
     disk_reads: Arc<DiskReads>,
+    stuck_since: Arc<Mutex<Option<Instant>>>,
     /// The queue of the larger group, which starts when it is first needed.
     disk_queue: OnceLock<Sender<ReadWaiter>>,
     failures: FailureReporter,
@@ -85,6 +95,7 @@ struct ReadThreads {
 impl ReadThreads {
     fn run(&self, jobs: &Receiver<Vec<ReadWaiter>>, pace: &Mutex<Pace>) {
         for job in jobs {
+            *self.stuck_since.lock() = None;
             if self.disk_reads.are_frequent() {
                 self.pass_on(job);
             } else {
@@ -133,7 +144,12 @@ mod tests {
     #[test]
     fn reads_of_one_job_wait_for_the_disk_at_the_same_time() {
         let (failures, _failed) = FailureReporter::new();
-        let threads = ReadThreads { disk_reads: Arc::default(), disk_queue: OnceLock::new(), failures };
+        let threads = ReadThreads {
+            disk_reads: Arc::default(),
+            stuck_since: Arc::default(),
+            disk_queue: OnceLock::new(),
+            failures,
+        };
         let (begin, begun) = flume::unbounded();
         // Every read blocks until this channel is closed.
         let (disk, responses) = bounded::<Infallible>(0);

@@ -23,7 +23,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 use transport::proto::{admin, client as wire};
-use transport::{AdminError, ClientConnection, ConnectError, Credentials, Request, Response};
+use transport::{AdminError, ClientConnection, ConnectError, Credentials, Protocol, Request, Response};
 use wire::ErrorCode;
 
 /// The timeout for connecting to the leader. If the leader is dead, another node is elected soon.
@@ -32,6 +32,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const MAINTENANCE_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of addresses whose connections are cached.
 const ADDRESSES_MAX: usize = 32;
+/// A connection on a fallback path is replaced after this time, in case the preferred path works again.
+const FALLBACK_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The response to a request. It is never `Response::Error`.
 pub(crate) type Outcome = Result<Response, Refusal>;
@@ -46,8 +48,8 @@ pub(crate) struct Executor {
     sessions: UserSessions,
 }
 
-/// The connection to one member. The first request that needs it dials, and the others wait.
-type Dialled = Arc<tokio::sync::Mutex<Option<Arc<ClientConnection>>>>;
+/// The connection to one member, and when it was made. The first request that needs it dials, and the others wait.
+type Dialled = Arc<tokio::sync::Mutex<Option<(Arc<ClientConnection>, Instant)>>>;
 
 impl Executor {
     pub(crate) fn new(service: Service<ServerHost>, node: Arc<LocalNode>, credentials: Credentials) -> Arc<Executor> {
@@ -132,25 +134,37 @@ impl Executor {
         };
         let late = |_| format!("no connection to {address} within {} ms", timeout.as_millis());
         let mut dialled = timeout_at(deadline, dialled.lock()).await.map_err(late)?;
-        if let Some(connection) = dialled.as_ref().filter(|connection| !connection.is_closed()) {
+        let order = self.node.peer_paths;
+        if let Some((connection, since)) = &*dialled
+            && !connection.is_closed()
+            && (!connection.is_fallback(order) || since.elapsed() < FALLBACK_TIME_MAX)
+        {
             return Ok(connection.clone());
         }
         let remaining = || deadline.saturating_duration_since(Instant::now());
-        let connected =
-            match Box::pin(ClientConnection::connect_as_member(address, &self.credentials, remaining())).await {
-                // Older versions accept requests only on their client port. So does every version
-                // if the sender is a removed node.
-                Err(ConnectError::Refused { .. }) => {
-                    Box::pin(ClientConnection::connect(&member.client_address, &self.credentials, remaining())).await
-                }
-                connected => connected,
-            };
+        let connected = match Box::pin(ClientConnection::connect_to_port(
+            Protocol::Peer,
+            order,
+            address,
+            &self.credentials,
+            remaining(),
+            None,
+        ))
+        .await
+        {
+            // Older versions accept requests only on their client port. So does every version
+            // if the sender is a removed node.
+            Err(ConnectError::Refused { .. }) => {
+                Box::pin(ClientConnection::connect(&member.client_address, &self.credentials, remaining())).await
+            }
+            connected => connected,
+        };
         let (connection, hello) = connected.map_err(|error| error.to_string())?;
         // A former member has a valid certificate too, and may come back at the address of its successor.
         if connection.negotiated().peer.node_id() != Some(NodeId(member.id)) {
             return Err(format!("node {} responds at {address} instead of node {}", hello.node, member.id));
         }
-        Ok(dialled.insert(Arc::new(connection)).clone())
+        Ok(dialled.insert((Arc::new(connection), Instant::now())).0.clone())
     }
 }
 

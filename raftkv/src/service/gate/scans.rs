@@ -42,7 +42,7 @@ pub(crate) trait ScanSink: Send + Sized + 'static {
 const SMALL_BYTES_MAX: usize = 8 << 10;
 /// The most memory that a scan in key order needs.
 const SCAN_BYTES: usize = 2 << 20;
-/// A scan that has read this much continues with a low priority.
+/// A scan that has read this much continues on the threads for long computations.
 const FOREGROUND_BYTES_MAX: usize = 4 << 20;
 /// How often a client is told that its scan is still running, when there is nothing to send.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);

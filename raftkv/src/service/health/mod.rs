@@ -11,14 +11,14 @@ use crate::metrics::Metrics;
 use crate::service::local_node::LocalNode;
 use parking_lot::Mutex;
 use protocol::internal::health::{Kind, Level};
+use protocol::internal::operations::LinkInUse;
+use raft::NodeId;
+use replica::internal::driver::{Readiness, Symptoms};
 use replica::internal::marker::Marker;
 use report::Commits;
 use std::sync::Arc;
 use std::time::Duration;
 use storage::wal::disk::Disk;
-
-/// A healthy disk finishes even a large write within this time.
-const HANGING_AFTER: Duration = Duration::from_secs(1);
 
 /// The latest verdict, its history, and the facts that this node contributes to the next verdict.
 pub(crate) struct Health {
@@ -27,6 +27,7 @@ pub(crate) struct Health {
     pub(crate) forwarding_error: Mutex<Option<String>>,
     /// Why this node cannot connect to the peer port of the leader.
     pub(crate) leader_link_error: Mutex<Option<String>>,
+    pub(crate) links: Mutex<Vec<LinkInUse>>,
     metrics: Arc<Metrics>,
     node: Arc<LocalNode>,
     commits: Mutex<Commits>,
@@ -46,6 +47,7 @@ impl Health {
             history: Mutex::default(),
             forwarding_error: Mutex::default(),
             leader_link_error: Mutex::default(),
+            links: Mutex::default(),
             metrics,
             node,
             commits: Mutex::default(),
@@ -67,18 +69,47 @@ impl Health {
     pub(crate) fn obstacle(&self, node: u64) -> Option<String> {
         let assessment = self.assessment()?;
         let problem = assessment.verdict.problems.iter().find(|problem| {
-            let is_direct =
-                matches!(problem.kind, Kind::Unreachable | Kind::UnderRepair | Kind::Stalled | Kind::NotAMember);
+            let is_direct = matches!(
+                problem.kind,
+                Kind::Unreachable | Kind::UnderRepair | Kind::Stalled | Kind::Unfit | Kind::NotAMember
+            );
             let is_own = problem.node == Some(node) && problem.level == Level::Degraded && !is_direct;
             is_own || matches!(problem.kind, Kind::NoWorkingMajority | Kind::Diverged)
         })?;
         Some(problem.message.clone())
     }
 
-    /// Returns how long a write to the disk can be expected to take. A write that hangs counts too.
-    pub(crate) fn expected_sync_time(&self) -> Duration {
-        let (usual, current) = (self.metrics.vitals.sync_time(), self.metrics.vitals.disk_wait());
-        if current >= HANGING_AFTER { current.max(usual) } else { usual }
+    /// Returns what the driver needs to grade this node. It never waits for the disk.
+    pub(crate) fn symptoms(&self) -> Symptoms {
+        let vitals = &self.metrics.vitals;
+        let poor_links =
+            self.links.lock().iter().filter(|it| it.is_lossy || it.is_congested).map(|it| NodeId(it.to)).collect();
+        let flush_wait = self.node.shared.reader().engine().flush_wait();
+        let disk_wait = vitals.disk_wait().max(self.read_wait());
+        let found = self.node.findings.lock();
+        Symptoms {
+            sync_time: vitals.sync_time(),
+            disk_wait,
+            flush_wait,
+            has_read_errors: found.read_error.is_some(),
+            needs_repair: found.damage().is_some(),
+            since_verified: found.verified_at.map(|at| at.elapsed()),
+            poor_links,
+        }
+    }
+
+    /// Returns the reason why clients should prefer other nodes. Health checks ask this first, because the status
+    /// of such a node may wait for its disk.
+    pub(crate) fn unfitness(&self) -> Option<&'static str> {
+        match self.metrics.vitals.of_driver.lock().readiness {
+            Readiness::Ready => None,
+            Readiness::Slow => Some("this node's disk or network is slow, and other nodes work better\n"),
+            Readiness::Unfit => Some("this node cannot apply entries or read its data at the moment\n"),
+        }
+    }
+
+    fn read_wait(&self) -> Duration {
+        self.metrics.vitals.read.wait().max(self.node.reads.stuck_for())
     }
 
     pub(crate) fn last_backup(&self) -> Option<u64> {

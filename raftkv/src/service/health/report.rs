@@ -5,7 +5,7 @@ use crate::clock::wall_clock_ms;
 use crate::service::sharing::limits::LimitUse;
 use protocol::internal::operations::{Peer, Report};
 use raft::{LogIndex, NodeId, PeerProgress, Replication, Role, Term};
-use replica::internal::driver::DriverStatus;
+use replica::internal::driver::{DriverStatus, Readiness};
 use replica::internal::requests::{explain, restricted};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -80,6 +80,7 @@ impl Health {
         let (write_buckets, read_buckets) = node.times.buckets();
         let restriction = node.shared.reader().restrictions().strictest();
         let measured = *vitals.of_driver.lock();
+        let found = node.findings.lock().clone();
         Some(Report {
             now_ms: wall_clock_ms(),
             is_replaying: node.is_replaying(),
@@ -112,6 +113,15 @@ impl Health {
                 .filter_map(LimitUse::shortage)
                 .collect(),
             compacted_early_ms: measured.since_early_compaction.map(milliseconds),
+            links: self.links.lock().clone(),
+            read_wait_ms: milliseconds(self.read_wait()),
+            flush_wait_ms: milliseconds(node.shared.reader().engine().flush_wait()),
+            is_unfit: measured.readiness == Readiness::Unfit,
+            damage: found.damage(),
+            read_error: found.read_error.map(|(_, error)| error),
+            unusable_file: found.unusable_file,
+            free_inodes: found.free_inodes,
+            expiring_certificate: node.clients.first_to_expire(),
         })
     }
 }

@@ -43,12 +43,6 @@ impl Turns {
         Turn(vec![queue.acquire_owned().await.expect("the semaphore is never closed")])
     }
 
-    /// Returns the number of callers of [`take`](Turns::take) that have a turn or are waiting for one.
-    pub(crate) fn demand(&self) -> usize {
-        // Each of them holds one reference, first in its list of queues and then in its permit.
-        Arc::strong_count(&self.all) - 1
-    }
-
     fn queue_of(&self, group: u32, count: usize) -> Arc<Semaphore> {
         let mut groups = self.groups.lock();
         if let Some(queue) = groups.get(&group).and_then(Weak::upgrade) {

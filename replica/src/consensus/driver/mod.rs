@@ -47,6 +47,7 @@ pub use limits::compaction::{SpaceLimits, SpaceSample};
 pub use limits::cost_limits::Cost;
 pub use limits::log_purge::PurgeWaiter;
 pub use limits::settings::{FileSettings, SettingsEdit, SettingsRefusal, SettingsWaiter};
+pub use membership::fitness::{Readiness, Symptoms};
 pub use membership::{
     ChangeBusy, ChangeRefusal, ChangeReport, ChangeRequest, ChangeWaiter, MemberEdit, NewMember, Quorum,
     TransferRefusal, TransferWaiter,
@@ -70,8 +71,10 @@ use limits::rests::Rests;
 use limits::settings::Settings;
 use limits::window::Window;
 use membership::MembershipChanges;
+use membership::fitness::OwnFitness;
 use membership::placement::Placement;
 use membership::probes::Probes;
+use membership::repair_turn::RepairTurn;
 use raft::{Actions, Changed, DropReason, Event, Instant, LogIndex, LogRange, Node, Role};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -150,6 +153,8 @@ pub struct Driver<H> {
     is_draining: bool,
     settings: Settings,
     probes: Probes,
+    fitness: OwnFitness,
+    repair_turn: RepairTurn,
     placement: Placement,
     /// Set until the membership in effect is known to be committed.
     membership_open: bool,
@@ -218,6 +223,8 @@ impl<H: Host> Driver<H> {
             is_draining: false,
             settings: Settings::default(),
             probes: Probes::default(),
+            fitness: OwnFitness::default(),
+            repair_turn: RepairTurn::default(),
             placement: Placement::default(),
             membership_open: false,
             loss_noticed_at: None,
@@ -309,7 +316,8 @@ impl<H: Host> Driver<H> {
             Input::OwnDiskRoom(bytes) => self.space.quota.own_room = bytes,
             Input::OthersDiskRoom(bytes) => self.space.quota.others_room = bytes,
             Input::DiskLow(is_low) => self.space.is_disk_low = is_low,
-            Input::SyncTime(time) => self.probes.sync_time = time,
+            Input::Symptoms(symptoms) => self.on_symptoms(now, *symptoms),
+            Input::LogDamaged => self.on_damaged_log(),
             Input::RetainLog(bytes) => self.retain_log_up_to(bytes),
             Input::KeepLog { backup, index, waiter } => waiter(self.keep_log_for_backup(now, backup, index)),
             Input::PurgeLog(waiter) => self.on_purge_request(waiter),
@@ -361,6 +369,8 @@ impl<H: Host> Driver<H> {
             self.raise_format(now);
             self.advance_purge(now);
             self.compact_log(now);
+            self.compare_fitness(now);
+            self.follow_repair_turn(now);
             self.send_probes(now);
             self.place_leader(now);
             self.ranks.decay(now);

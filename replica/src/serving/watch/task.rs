@@ -124,6 +124,8 @@ enum End {
     Removed,
     /// The client is not allowed to read these keys, or has lost that permission.
     Refused(Refused),
+    /// The node has stopped applying entries, or cannot read its state.
+    Unfit,
 }
 
 impl End {
@@ -168,6 +170,7 @@ impl<H: WatchHost> Watch<H> {
             End::Removed => Some(removed(self.host.members().own()).into()),
             End::Refused(refused) => Some(refused.into()),
             End::Stopping => Some(Refusal::Stopping),
+            End::Unfit => Some(Refusal::Unfit),
             End::Closed => None,
         }
     }
@@ -225,6 +228,9 @@ impl<H: WatchHost> Watch<H> {
         }
         if self.host.is_draining() {
             return Err(End::Stopping);
+        }
+        if self.host.is_unfit() {
+            return Err(End::Unfit);
         }
         let step = watching.step(self.host.watches().sizes.batch_bytes);
         self.permit().map_err(End::Refused)?;

@@ -45,6 +45,11 @@ impl World {
                 self.end_fault_later(FaultEnd::Slow(node));
             }
             FaultKind::ClockJumps => self.jump(node),
+            FaultKind::DiskStall if self.random.chance(300) => {
+                let stall = self.random.duration(Duration::from_secs(1), Duration::from_secs(10));
+                self.nodes[node].state_stalled_until = self.schedule.now() + stall;
+                self.trace_line(format_args!("node {}: the state machine stalls for {stall:?}", node + 1));
+            }
             FaultKind::DiskStall => {
                 self.counters.count("disk: stall");
                 let stall = self.random.latency(Duration::from_millis(20), Duration::from_secs(8));

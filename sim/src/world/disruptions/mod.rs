@@ -6,5 +6,6 @@ pub(crate) mod divergence;
 pub(crate) mod injection;
 pub(crate) mod operator;
 mod settings;
+pub(crate) mod sickness;
 mod unnoticed_losses;
 pub(crate) mod upgrade;

@@ -10,7 +10,7 @@ use raft::{
 };
 use replica::internal::audit::OwnKey;
 use replica::internal::data_loss::RepairMarker;
-use replica::internal::driver::{ApplyJob, Host, PersistJob, ReadWaiter, renewable_lease};
+use replica::internal::driver::{ApplyJob, Host, Measurements, PersistJob, ReadWaiter, renewable_lease};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
@@ -37,6 +37,7 @@ pub(crate) enum HostRequest {
     /// The driver has looked up a lease. Nothing remains to be done.
     LeaseRead,
     Changed(Changed),
+    Measured(Measurements),
     Membership {
         effective: Membership,
         committed: Membership,
@@ -145,6 +146,10 @@ impl Host for SimHost {
 
     fn changed(&mut self, changed: Changed) {
         self.request(HostRequest::Changed(changed));
+    }
+
+    fn measured(&mut self, measurements: Measurements) {
+        self.request(HostRequest::Measured(measurements));
     }
 
     fn committed(&mut self, _index: LogIndex) {}

@@ -355,6 +355,7 @@ impl World {
             let state = &mut self.nodes[*node];
             state.slowness = 1;
             state.stalled_until = now;
+            state.state_stalled_until = now;
             if state.paused_until.is_some() {
                 state.paused_until = Some(now);
                 self.schedule.at(now, Event::Node { node: *node, what: AtNode::Resume });

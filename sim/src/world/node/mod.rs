@@ -97,6 +97,8 @@ pub(crate) struct Node {
     pub(crate) slowness: u32,
     /// The disk blocks all requests until this time.
     pub(crate) stalled_until: Time,
+    /// No job of the state machine ends before this time.
+    pub(crate) state_stalled_until: Time,
     /// The greatest index that any of its processes applied.
     pub(crate) applied_ever: LogIndex,
     /// The peers whose refusals the node must remember.
@@ -319,6 +321,7 @@ impl Node {
             deferred: Vec::new(),
             slowness: 1,
             stalled_until: Time::START,
+            state_stalled_until: Time::START,
             applied_ever: LogIndex::ZERO,
             refused_by: BTreeSet::new(),
         }

@@ -49,6 +49,7 @@ pub(crate) struct SimServiceHost {
     pub(crate) watches: Arc<WatchHub<wire::WatchEvent>>,
     pub(crate) is_draining: AtomicBool,
     pub(crate) has_gone_back: AtomicBool,
+    pub(crate) is_unfit: AtomicBool,
     /// The leader, or the time since which the process has known none.
     pub(crate) leader: Mutex<Result<raft::NodeId, Duration>>,
     pub(crate) election_timeout: Duration,
@@ -93,6 +94,7 @@ impl SimServiceHost {
             })),
             is_draining: AtomicBool::new(false),
             has_gone_back: has_gone_back.into(),
+            is_unfit: AtomicBool::new(false),
             leader: Mutex::new(Err(now.since(Time::START))),
             election_timeout: settings.raft.election_timeout,
             key,
@@ -133,6 +135,10 @@ impl ServiceHost for SimServiceHost {
 
     fn has_gone_back(&self) -> bool {
         self.has_gone_back.load(Ordering::Relaxed)
+    }
+
+    fn is_unfit(&self) -> bool {
+        self.is_unfit.load(Ordering::Relaxed)
     }
 
     fn members(&self) -> &Arc<Members> {

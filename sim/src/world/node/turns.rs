@@ -147,6 +147,7 @@ impl World {
             }
             HostRequest::FetchSnapshot(fetch) => self.fetch_snapshot(node, fetch),
             HostRequest::LeaseRead => self.counters.count("lease: a renewal was considered for an early response"),
+            HostRequest::Measured(measurements) => self.measured(node, measurements),
             HostRequest::Changed(changed) => self.changed(node, changed),
             HostRequest::Membership { effective, committed } => self.follow_members(node, &effective, &committed),
             HostRequest::ReportLostLog { peer, timestamp } => self.report_lost_log(node, peer, timestamp),

@@ -10,10 +10,10 @@ use raft::{FetchSnapshot, InstallSnapshot, Load};
 use replica::internal::data_loss::{DamageNote, Loss};
 use replica::internal::driver::{ApplyEntries, ApplyJob, Input, StateFacts};
 use replica::internal::failure::NodeFailure;
+use replica::internal::log_worker;
 use std::sync::Arc;
 use std::time::Duration;
 use storage::state::StateMachine;
-use storage::wal::LogError;
 
 /// The duration of a log flush.
 const FLUSH_TIME: (Duration, Duration) = (Duration::from_micros(100), Duration::from_millis(8));
@@ -105,7 +105,8 @@ impl World {
         let Some(process) = &mut self.nodes[node].process else { return };
         if !process.state_busy && !process.state_jobs.is_empty() {
             process.state_busy = true;
-            self.later_at_its_speed(node, delay, InProcess::StateDone);
+            let stall = self.nodes[node].state_stalled_until.since(self.schedule.now());
+            self.later(node, delay * self.nodes[node].slowness + stall, InProcess::StateDone);
         }
     }
 
@@ -216,12 +217,10 @@ impl World {
     pub(crate) fn loaded(&mut self, node: usize, load: Load) {
         self.counters.count("log: entries for a follower read from disk");
         let process = self.nodes[node].process.as_mut().expect("events of earlier generations are dropped");
-        let entries = match process.log_reader.entries(load.entries, load.bytes_max) {
-            Ok(entries) => entries,
-            Err(LogError::Compacted { .. } | LogError::NotWritten { .. }) => Vec::new(),
-            Err(error) => return self.fail(node, &NodeFailure::Log(error)),
-        };
-        self.push(node, Input::Loaded { peer: load.peer, entries });
+        match log_worker::load(&process.log_reader, load, process.machine.applied().index) {
+            Ok(inputs) => inputs.into_iter().for_each(|input| self.push(node, input)),
+            Err(error) => self.fail(node, &NodeFailure::Log(error)),
+        }
     }
 
     pub(crate) fn flush_state(&mut self, node: usize) {

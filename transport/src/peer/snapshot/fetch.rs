@@ -8,15 +8,16 @@
 //! has been verified, and files and directory have been fsynced.
 
 use crate::peer::convert;
+use crate::peer::dialler::greet;
 use crate::peer::introduction::Introduction;
 use crate::peer::kind;
-use crate::peer::outgoing::greet;
 use crate::peer::snapshot::{MANIFEST_BYTES_MAX, PIECE_BYTES, SNAPSHOT_FILES_MAX, checksum, is_file_name};
+use crate::quic;
 use crate::quic::dial::{self, TimeLimit};
 use crate::quic::error::ConnectError;
 use crate::quic::frame::{FrameError, FrameReader, put_frame};
+use crate::quic::path::{Path as NetworkPath, PathOrder, udp_or_tcp};
 use crate::quic::tls::{Credentials, Protocol};
-use crate::quic::{self, Endpoint};
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 use protocol::internal::operations::Settings;
@@ -140,13 +141,14 @@ pub enum FetchError {
 pub struct SnapshotClient {
     config: FetchConfig,
     settings: Option<Settings>,
+    order: PathOrder,
 }
 
 impl SnapshotClient {
     /// Creates a client. Each fetch has a connection of its own.
     #[must_use]
     pub fn new(config: FetchConfig) -> SnapshotClient {
-        SnapshotClient { config, settings: None }
+        SnapshotClient { config, settings: None, order: PathOrder::UdpFirst }
     }
 
     /// Sends these settings in addition to their digest, so that the files of the two nodes may differ in
@@ -155,6 +157,13 @@ impl SnapshotClient {
     #[must_use]
     pub fn with_settings(self, settings: Settings) -> SnapshotClient {
         SnapshotClient { settings: Some(settings), ..self }
+    }
+
+    /// Chooses the paths on which snapshots are fetched.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_paths(self, order: PathOrder) -> SnapshotClient {
+        SnapshotClient { order, ..self }
     }
 
     /// Fetches a snapshot at least as new as `at_least` from node `peer` into `directory`, which
@@ -169,7 +178,7 @@ impl SnapshotClient {
         at_least: LogPosition,
         directory: &Path,
     ) -> Result<FetchedSnapshot, FetchError> {
-        let (endpoint, connection) = self.connect(peer, address).await?;
+        let (path, connection) = self.connect(peer, address).await?;
         let mut transfer = Transfer {
             config: &self.config,
             peer,
@@ -184,11 +193,11 @@ impl SnapshotClient {
         drop(connection);
         // Waits briefly for the close to be sent, so that the other node releases its files at
         // once.
-        let _notified = tokio::time::timeout(Duration::from_millis(200), endpoint.quic.wait_idle()).await;
+        let _notified = tokio::time::timeout(Duration::from_millis(200), path.endpoint().wait_idle()).await;
         outcome
     }
 
-    async fn connect(&self, peer: NodeId, address: &str) -> Result<(Endpoint, Connection), FetchError> {
+    async fn connect(&self, peer: NodeId, address: &str) -> Result<(NetworkPath, Connection), FetchError> {
         let identity = self.config.credentials.identity();
         let hello = wire::Hello {
             cluster: identity.cluster.as_str().to_owned(),
@@ -209,13 +218,14 @@ impl SnapshotClient {
         address: &str,
         remote: SocketAddr,
         hello: &wire::Hello,
-    ) -> Result<(Endpoint, Connection), ConnectError> {
-        let endpoint = quic::dialler(remote).map_err(|cause| ConnectError::socket(address, &cause))?;
-        let config = quic::dial_config(Protocol::Peer, &self.config.credentials);
-        let connection = dial::handshake(&endpoint, config, address, remote).await?;
+    ) -> Result<(NetworkPath, Connection), ConnectError> {
+        let config = &quic::dial_config(Protocol::Peer, &self.config.credentials);
+        let handshake =
+            |path: NetworkPath| async move { Ok((path.handshake(config.clone(), address, remote).await?, path)) };
+        let (connection, path) = udp_or_tcp(address, remote, self.order, handshake).await?;
         greet(&connection, hello, Introduction { incarnation: None, settings: self.settings.clone() }, address, peer)
             .await?;
-        Ok((endpoint, connection))
+        Ok((path, connection))
     }
 }
 

@@ -50,7 +50,7 @@ impl EtcdApi {
 /// These methods may block.
 impl Download {
     fn open(downloads: Arc<Downloads>, ticket: Ticket) -> Result<Download, Refusal> {
-        let snapshot = downloads.open(&ticket, false)?;
+        let snapshot = downloads.open(&ticket)?;
         let header = Header::read(&mut &snapshot.header[..]).expect("the node has just written this header");
         Ok(Download {
             downloads,

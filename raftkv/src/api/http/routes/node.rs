@@ -52,6 +52,9 @@ pub(crate) async fn is_alive(ticket: Ticket) -> (StatusCode, &'static str) {
 
 /// Reports whether clients should be sent to this node, and if not, why.
 pub(crate) async fn is_ready(State(api): State<Arc<HttpApi>>, ticket: Ticket) -> (StatusCode, &'static str) {
+    if let Some(reason) = api.diagnostics.health.unfitness() {
+        return (StatusCode::SERVICE_UNAVAILABLE, reason);
+    }
     let reason = match ticket.status().await.ok().filter(|_| !api.gate.draining.has_begun() || api.gate.is_removed()) {
         None => "the node is stopping\n",
         Some(status) if status.standing == Standing::Removed.name() => "this node was removed from the cluster\n",

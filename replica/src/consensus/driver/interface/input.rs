@@ -1,6 +1,8 @@
 //! All events that reach the driver.
 
-use crate::consensus::driver::{AuditEdit, AuditWaiter, PurgeWaiter, ReadRefusal, RecordWaiter, WriteRefusal};
+use crate::consensus::driver::{
+    AuditEdit, AuditWaiter, PurgeWaiter, ReadRefusal, RecordWaiter, Symptoms, WriteRefusal,
+};
 use crate::consensus::driver::{
     ChangeRequest, DriverStatus, ReadWaiter, SettingsEdit, SettingsWaiter, SpaceSample, StateFacts, TransferWaiter,
     WriteWaiter,
@@ -13,7 +15,6 @@ use protocol::internal::replica::ReplicaMessage;
 use protocol::internal::settings::SettingValues;
 use raft::{Entry, LogIndex, LogMark, LogPosition, Membership, Message, NodeId, RepairId, Term};
 use std::sync::Arc;
-use std::time::Duration;
 use storage::internal::{EncodedCommand, StoredSettings};
 
 /// An event for the driver.
@@ -176,8 +177,10 @@ pub enum Input {
     OthersDiskRoom(Option<u64>),
     /// Whether the disk of a voter is nearly full.
     DiskLow(bool),
-    /// How long each of the latest writes to this node's disk has taken at least.
-    SyncTime(Duration),
+    /// What the node has observed about its disk and its links, sampled about twice a second.
+    Symptoms(Box<Symptoms>),
+    /// A file of the log is damaged, so the node should stop depending on it.
+    LogDamaged,
     /// The volume is smaller than it seemed, so at most this many bytes of log may be retained.
     RetainLog(u64),
     /// A continuous backup has stored the log up to this index, and needs the later entries.

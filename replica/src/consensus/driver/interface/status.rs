@@ -1,6 +1,6 @@
 //! What a driver reports about itself.
 
-use crate::consensus::driver::{Driver, Host};
+use crate::consensus::driver::{Driver, Host, Readiness};
 use raft::{Instant, LogIndex, Membership, NodeId, PeerProgress, RepairId, Role, Term};
 use std::time::Duration;
 
@@ -52,6 +52,12 @@ pub struct Measurements {
     pub since_early_compaction: Option<Duration>,
     /// The size of the writes that this node has admitted and not applied yet.
     pub window_bytes: u64,
+    /// Whether clients should use this node.
+    pub readiness: Readiness,
+    /// Whether a member waits for this node to verify its state.
+    pub needs_scrub: bool,
+    /// Whether this node may stop and set its damaged state aside.
+    pub may_begin_repair: bool,
 }
 
 impl<H: Host> Driver<H> {
@@ -60,6 +66,9 @@ impl<H: Host> Driver<H> {
             commit_time: self.reliable_commit_time(now),
             since_early_compaction: self.space.since_early_compaction(now),
             window_bytes: self.window.in_log(),
+            readiness: self.readiness(now),
+            needs_scrub: self.repair_turn.needs_scrub(now),
+            may_begin_repair: self.may_begin_repair(now),
         }
     }
 

@@ -69,6 +69,11 @@ impl Backlogs {
         self.job.map(|job| job.began)
     }
 
+    /// Returns how long the entries of the current job have been committed.
+    pub(crate) fn age(&self, now: Instant) -> Duration {
+        self.job.map_or(Duration::ZERO, |job| now.since(job.committed))
+    }
+
     pub(crate) fn is_paused(&self, now: Instant) -> bool {
         self.paused_until.is_some_and(|until| now < until)
     }

@@ -20,6 +20,8 @@ pub(crate) struct LogPurge {
     stage: Option<Stage>,
     /// Whether the log worker is busy with a step.
     is_working: bool,
+    /// Whether the purge removes a damaged file, from which no reader could get its entries.
+    is_damaged: bool,
     waiters: Vec<PurgeWaiter>,
     /// The requests that have arrived too late for this purge.
     next_waiters: Vec<PurgeWaiter>,
@@ -38,6 +40,14 @@ enum Stage {
 impl<H: Host> Driver<H> {
     pub(in crate::consensus::driver) fn on_purge_request(&mut self, waiter: PurgeWaiter) {
         self.log_purge.next_waiters.push(waiter);
+    }
+
+    /// The state has the effects of the applied entries, so their files can be dropped without a repair.
+    pub(in crate::consensus::driver) fn on_damaged_log(&mut self) {
+        if !std::mem::replace(&mut self.log_purge.is_damaged, true) {
+            tracing::warn!("a file of the log is damaged, so the node continues its log in new files; check the disk");
+            self.on_purge_request(Box::new(|| tracing::info!("the damaged file is no longer part of the log")));
+        }
     }
 
     pub(in crate::consensus::driver) fn on_purge_step(&mut self, log_bytes: u64) {
@@ -72,9 +82,15 @@ impl<H: Host> Driver<H> {
     fn drop_purged(&mut self, last: LogIndex, has_waited: bool, now: Instant) {
         if self.node.status().log_first > last {
             self.log_purge.stage = None;
+            self.log_purge.is_damaged = false;
             return self.log_purge.waiters.drain(..).for_each(|waiter| waiter());
         }
-        if self.flushed.min(self.applied) < last {
+        let stored = self.flushed.min(self.applied);
+        // The last entries may be committed only after a follower has received a snapshot instead of the damaged entries.
+        if self.log_purge.is_damaged && stored >= self.node.status().log_first {
+            return self.compact_log_through(stored.min(last));
+        }
+        if stored < last {
             return self.host.request_flush();
         }
         let followers = self.node.peer_progress().filter(|peer| peer.silent_for < self.config.election_timeout);

@@ -17,8 +17,10 @@
 //! Invariants: each waiter is called exactly once. "Not the leader" is returned only if it is
 //! certain that the change will never take effect.
 
+pub(super) mod fitness;
 pub(super) mod placement;
 pub(super) mod probes;
+pub(super) mod repair_turn;
 
 use super::{Driver, Host, ORPHAN_TIMEOUT};
 use crate::cluster::address::{check_new_address, is_new_node_name};
@@ -282,6 +284,8 @@ enum Choice {
     AnyExcept(Vec<NodeId>),
     /// The target has a higher priority than this leader.
     ByPriority,
+    /// The target has a better grade than this leader.
+    ByFitness,
 }
 
 /// Operators' requests in progress.

@@ -1,8 +1,11 @@
 //! Chooses the voter to which the leader transfers leadership.
 //!
-//! Elections ignore priorities, so any voter leads if nobody else can. Afterwards, the leader moves
-//! leadership to a voter with a higher priority once that voter has been *fit* for a while: it has
-//! kept up with the log, reaches a majority, and has reported that it can lead (`probes.rs`).
+//! Any voter leads if nobody else can. Afterwards, the leader moves leadership to a voter with a better
+//! grade (`fitness.rs`). Among equal grades, it prefers a voter with a higher priority once that voter has been
+//! *fit* for a while: it has kept up with the log, reaches a majority, and can lead (`probes.rs`).
+//!
+//! The load of leading can itself cause a bad grade, for example if all links are narrow. A former leader
+//! therefore keeps its bad grade until a successor has shown that it does better.
 //!
 //! A voter that keeps losing leadership, or fails to take over, would make leadership flap. Every
 //! node counts these *setbacks*, and from the second setback on, each one doubles the time for which
@@ -11,8 +14,10 @@
 //! No write is accepted during a transfer, and the core waits a whole election timeout for its target.
 //! If the driver has chosen the target, it gives up sooner, and tries another voter if it must hand over.
 
+use super::fitness::{CONFIRMATION, Grade, Streak};
 use super::{Choice, PendingTransfer, TransferRefusal};
 use crate::consensus::driver::{Driver, Host};
+use protocol::internal::replica::Condition;
 use raft::{Instant, LogIndex, NodeId, PeerProgress, Replication, Role};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -24,6 +29,8 @@ const FIT_TIME_MIN: Duration = Duration::from_secs(5);
 const DOUBLINGS_MAX: u32 = 6;
 /// A voter's setbacks are forgotten when it has had none for this long.
 const SETBACKS_KEPT_FOR: Duration = Duration::from_secs(900);
+/// How long a successor must do better before the grade of a former leader is forgotten.
+const PROBATION: Duration = Duration::from_secs(20);
 /// Voters are equally close if their commit times differ by less than this, or than a quarter.
 const COMMIT_TIME_NOISE: Duration = Duration::from_millis(2);
 /// A voter that has been silent for longer than this, and than two heartbeats, may be hanging.
@@ -44,16 +51,34 @@ pub(in crate::consensus::driver) struct Placement {
     fit_since: BTreeMap<NodeId, Instant>,
     /// The commit index at the last two checks, older first. A voter that keeps up has the older one.
     commits: [LogIndex; 2],
+    /// On a leader: for how long another voter has had a better grade.
+    outclassed: Streak,
+    /// The grade of the leader at the latest check, if another voter had a better grade.
+    bad_grade: Option<Grade>,
+    former_leaders: BTreeMap<NodeId, FormerLeader>,
+}
+
+/// A voter that has lost leadership with a bad grade.
+#[derive(Debug)]
+struct FormerLeader {
+    grade: Grade,
+    since: Instant,
+    surpassed: Streak,
 }
 
 impl Placement {
     /// Called when the role, the term or the leader has changed.
     pub(in crate::consensus::driver) fn on_leader(&mut self, now: Instant, leader: Option<NodeId>) {
         self.fit_since.clear();
+        self.outclassed = Streak::default();
         if let Some(new) = leader
             && let Some(old) = self.leader.replace(new).filter(|old| *old != new)
         {
             self.add_setback(now, old);
+            // Leading causes no damage, and a stalled leader must always find a successor.
+            if let Some(grade) = self.bad_grade.take().filter(|grade| grade.condition <= Condition::Slow) {
+                self.former_leaders.insert(old, FormerLeader { grade, since: now, surpassed: Streak::default() });
+            }
         }
     }
 
@@ -78,37 +103,74 @@ impl Placement {
 }
 
 impl<H: Host> Driver<H> {
-    /// Transfers leadership if a voter with a higher priority has been fit for long enough.
+    /// Transfers leadership if another voter has been the better choice for long enough.
     pub(in crate::consensus::driver) fn place_leader(&mut self, now: Instant) {
         self.give_up_on_slow_target(now);
         let status = self.node.status();
         self.placement.commits = [self.placement.commits[1], status.commit];
-        let own = self.settings.priority(status.id);
+        let is_quiet = status.role == Role::Leader && self.membership_changes.transfers.is_empty();
+        let is_settled = status.membership == status.membership_committed && !status.membership.is_joint();
+        self.remember_grade_of_leader(now);
+        let own = self.own_grade(now);
+        let fitter = self.fitter_voter(now, own).map(|target| (target, Choice::ByFitness));
+        let preferred =
+            self.preferred_voter(now, own).filter(|_| is_settled).map(|target| (target, Choice::ByPriority));
+        let Some((target, choice)) = fitter.or(preferred).filter(|_| is_quiet) else { return };
+        if choice == Choice::ByFitness {
+            let Grade { condition, unreached } = own;
+            tracing::warn!(%target, ?condition, unreached, "transferring leadership to a member that works better than this node");
+        } else {
+            tracing::info!(%target, "transferring leadership to a member with a higher priority");
+        }
+        let waiter = Box::new(move |result: Result<NodeId, TransferRefusal>| {
+            if let Err(refusal) = result {
+                tracing::warn!(%target, ?refusal, "the member has not taken over");
+            }
+        });
+        // No write is accepted during a transfer, so a failed attempt is not repeated at once.
+        self.placement.outclassed = Streak::default();
+        self.start_transfer(now, Some(target), choice, waiter);
+    }
+
+    fn remember_grade_of_leader(&mut self, now: Instant) {
+        let status = self.node.status();
+        let Some(grade) = status.leader.and_then(|leader| self.grade_of(now, leader)) else { return };
+        let mut grades = status.membership.voters().iter().filter_map(|voter| self.grade_of(now, *voter));
+        self.placement.bad_grade = grades.any(|other| other < grade).then_some(grade);
+        self.placement.former_leaders.retain(|_, former| {
+            former.surpassed.observe(now, grade < former.grade);
+            !former.surpassed.has_lasted(now, PROBATION) && now.since(former.since) < SETBACKS_KEPT_FOR
+        });
+    }
+
+    /// Returns the grade that a voter can be expected to have as the leader.
+    fn expected_grade(&self, now: Instant, voter: NodeId) -> Option<Grade> {
+        let grade = self.grade_of(now, voter)?;
+        Some(self.placement.former_leaders.get(&voter).map_or(grade, |former| grade.max(former.grade)))
+    }
+
+    fn fitter_voter(&mut self, now: Instant, own: Grade) -> Option<NodeId> {
+        let is_fitter = |voter: NodeId| self.expected_grade(now, voter).is_some_and(|grade| grade < own);
+        let fitter: Vec<PeerProgress> = self.voters_that_keep_up().filter(|peer| is_fitter(peer.id)).collect();
+        // The followers of a leader with poor links keep up only now and then.
+        let is_outclassed = self.node.status().membership.voters().iter().any(|voter| is_fitter(*voter));
+        self.placement.outclassed.observe(now, is_outclassed);
+        self.best_of(now, &fitter).filter(|_| self.placement.outclassed.has_lasted(now, CONFIRMATION))
+    }
+
+    fn preferred_voter(&mut self, now: Instant, own: Grade) -> Option<NodeId> {
         let is_fit = |peer: &PeerProgress| {
             self.probes.report(now, peer.id).is_some_and(|report| report.can_lead && report.commit_time.is_some())
+                && self.expected_grade(now, peer.id).is_some_and(|grade| grade <= own)
         };
         let fit: Vec<PeerProgress> = self.voters_that_keep_up().filter(is_fit).collect();
         let since = |peer: &PeerProgress| (peer.id, self.placement.fit_since.get(&peer.id).copied().unwrap_or(now));
         self.placement.fit_since = fit.iter().map(since).collect();
-        let is_quiet = status.role == Role::Leader
-            && status.membership == status.membership_committed
-            && !status.membership.is_joint()
-            && self.membership_changes.transfers.is_empty();
         // The leader waits for the best voter, instead of passing leadership on in several steps.
-        let Some(target) = self.best_of(now, &fit).filter(|best| is_quiet && self.settings.priority(*best) > own)
-        else {
-            return;
-        };
+        let target = self.best_of(now, &fit)?;
+        let is_preferred = self.settings.priority(target) > self.settings.priority(self.node.status().id);
         let is_awake = fit.iter().any(|peer| peer.id == target && self.has_just_responded(peer));
-        if is_awake && self.placement.has_been_fit_long_enough(now, target) {
-            tracing::info!(%target, "transferring leadership to a member with a higher priority");
-            let waiter = Box::new(move |result: Result<NodeId, TransferRefusal>| {
-                if let Err(refusal) = result {
-                    tracing::warn!(%target, ?refusal, "a member with a higher priority has not taken over");
-                }
-            });
-            self.start_transfer(now, Some(target), Choice::ByPriority, waiter);
-        }
+        (is_preferred && is_awake && self.placement.has_been_fit_long_enough(now, target)).then_some(target)
     }
 
     /// Ends a transfer whose chosen target is overdue, or redirects it to another voter.
@@ -117,13 +179,17 @@ impl<H: Host> Driver<H> {
             return;
         };
         let target = transfer.target;
+        // Over a poor link, the rest of the log may take longer than the core waits.
+        if transfer.choice == Choice::ByFitness {
+            return self.node.force_transfer();
+        }
         let commit_time = self.commit_time_of(now, target).unwrap_or_default();
         if now.since(transfer.requested_at) < PATIENCE.saturating_add(commit_time.saturating_mul(COMMITS_PER_TRANSFER))
         {
             return;
         }
         let next = match &transfer.choice {
-            Choice::Named => return,
+            Choice::Named | Choice::ByFitness => return,
             Choice::ByPriority => None,
             Choice::AnyExcept(failed) => {
                 let failed = [&failed[..], &[target]].concat();
@@ -160,10 +226,15 @@ impl<H: Host> Driver<H> {
         peer.silent_for <= SILENCE_MAX.max(2 * self.node.timing().heartbeat_interval)
     }
 
-    /// Prefers the highest priority, then the fastest commits, and then the most complete log.
+    /// Prefers the best grade, then the highest priority, then the fastest commits, and then the most complete log.
     fn best_of(&self, now: Instant, voters: &[PeerProgress]) -> Option<NodeId> {
-        let highest = voters.iter().map(|peer| self.settings.priority(peer.id)).max()?;
-        let preferred = || voters.iter().filter(|peer| self.settings.priority(peer.id) == highest);
+        // A voter that has not reported yet may be as good as any other.
+        let best = voters.iter().filter_map(|peer| self.expected_grade(now, peer.id)).min();
+        let rank = |peer: &PeerProgress| {
+            (self.expected_grade(now, peer.id).or(best), Reverse(self.settings.priority(peer.id)))
+        };
+        let first = voters.iter().map(rank).min()?;
+        let preferred = || voters.iter().filter(|peer| rank(peer) == first);
         let commit_time = |peer: &PeerProgress| self.commit_time_of(now, peer.id).unwrap_or(Duration::MAX);
         let fastest = preferred().map(commit_time).min()?;
         let close = preferred().filter(|peer| commit_time(peer) - fastest <= COMMIT_TIME_NOISE.max(fastest / 4));

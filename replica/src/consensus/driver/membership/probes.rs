@@ -1,40 +1,36 @@
 //! Measures how fast each voter would commit if it were the leader.
 //!
-//! Followers exchange no Raft messages, so every voter sends a *probe* to every other voter once a
+//! Followers exchange no Raft messages, so every voter sends a *probe* to every other member twice a
 //! second. The reply gives the round-trip time. Only the shortest of the recent round trips counts,
 //! because the others include the waits of a busy machine. A probe also carries the sender's own
-//! result, and says whether the sender can lead. `placement.rs` chooses leaders from these reports.
+//! result, and its fitness (`fitness.rs`). `placement.rs` chooses leaders from these reports.
 
-use crate::consensus::driver::{Driver, Host};
-use protocol::internal::replica::{Probe, ProbeReply, ReplicaMessage, replica_message::Body};
+use crate::consensus::driver::{Driver, HOUSEKEEPING_INTERVAL, Host};
+use protocol::internal::replica::{Condition, Fitness, Probe, ProbeReply, ReplicaMessage, replica_message::Body};
 use raft::{Instant, NodeId, Role};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use storage::internal::FORMAT_WITH_SETTINGS;
 
-const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const PROBE_INTERVAL: Duration = HOUSEKEEPING_INTERVAL;
 /// A report or a reply counts for this long, so that a single lost probe changes nothing.
 const VALID_FOR: Duration = Duration::from_millis(3500);
 /// The number of round trips that are kept for each peer.
-const ROUND_TRIPS_MAX: usize = 5;
+const ROUND_TRIPS_MAX: usize = 10;
 /// A probe reports a result only after this many round trips, because the first ones of a node are slow.
-const ROUND_TRIPS_MIN: usize = 3;
-/// A node cannot lead if every write to its disk takes this share of the election timeout.
-const SYNCS_PER_TIMEOUT_MIN: u32 = 4;
+const ROUND_TRIPS_MIN: usize = 5;
 
 /// The results of the probes.
 #[derive(Debug, Default)]
 pub(in crate::consensus::driver) struct Probes {
     peers: BTreeMap<NodeId, Peer>,
-    sent_at: Option<Instant>,
-    /// How long each of the latest writes to this node's disk has taken at least.
-    pub(in crate::consensus::driver) sync_time: Duration,
 }
 
 #[derive(Debug, Default)]
 struct Peer {
     round_trips: VecDeque<Duration>,
     replied_at: Option<Instant>,
+    needs_repair: bool,
     report: Option<(Instant, Report)>,
 }
 
@@ -43,6 +39,7 @@ struct Peer {
 pub(super) struct Report {
     pub(super) commit_time: Option<Duration>,
     pub(super) can_lead: bool,
+    pub(super) fitness: Option<Fitness>,
 }
 
 impl Probes {
@@ -53,8 +50,20 @@ impl Probes {
 
     /// Returns a peer's latest report, unless it is too old.
     pub(super) fn report(&self, now: Instant, peer: NodeId) -> Option<Report> {
+        self.report_within(now, peer, VALID_FOR)
+    }
+
+    pub(super) fn report_within(&self, now: Instant, peer: NodeId, age_max: Duration) -> Option<Report> {
         let (at, report) = self.peers.get(&peer)?.report?;
-        (now.since(at) <= VALID_FOR).then_some(report)
+        (now.since(at) <= age_max).then_some(report)
+    }
+
+    pub(super) fn has_replied_within(&self, now: Instant, peer: NodeId, time: Duration) -> bool {
+        self.peers.get(&peer).and_then(|peer| peer.replied_at).is_some_and(|at| now.since(at) <= time)
+    }
+
+    pub(super) fn has_damaged_peer(&self, now: Instant) -> bool {
+        self.peers.iter().any(|(id, peer)| peer.needs_repair && self.has_replied_within(now, *id, VALID_FOR))
     }
 
     /// Returns the round-trip time to a peer, however long ago it was measured.
@@ -71,36 +80,34 @@ impl Probes {
 }
 
 impl<H: Host> Driver<H> {
-    /// Probes the other voters, if that is due.
+    /// Probes the other members, if this node is a voter.
     pub(in crate::consensus::driver) fn send_probes(&mut self, now: Instant) {
-        let is_due = self.probes.sent_at.is_none_or(|at| now.since(at) >= PROBE_INTERVAL);
-        if !is_due || self.formats.in_effect < FORMAT_WITH_SETTINGS {
-            return;
-        }
-        self.probes.sent_at = Some(now);
         let status = self.node.status();
-        let voters = status.membership.voters();
-        self.probes.peers.retain(|peer, _| voters.contains(peer));
-        if !voters.contains(&status.id) {
+        self.probes.peers.retain(|peer, _| status.membership.contains(*peer));
+        if self.formats.in_effect < FORMAT_WITH_SETTINGS || !status.membership.is_voter(status.id) {
             return;
         }
-        let probe = Probe {
-            sent: self.timestamp_echoes.timestamp(now),
-            commit_micros: self
-                .commit_time(now, ROUND_TRIPS_MIN)
-                .map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX)),
-            can_lead: self.can_lead(now),
-        };
-        for peer in voters.iter().filter(|voter| **voter != status.id) {
-            self.host.send_to_replica(*peer, ReplicaMessage { term: status.term.0, body: Some(Body::Probe(probe)) });
+        let sent = self.timestamp_echoes.timestamp(now);
+        let commit_micros =
+            self.commit_time(now, ROUND_TRIPS_MIN).map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
+        let grade = self.own_grade(now);
+        let is_ready = grade.condition == Condition::Fit && status.role != Role::Candidate && self.is_up_to_date(now);
+        for peer in status.membership.members().filter(|member| *member != status.id) {
+            let fitness = self.fitness_for(peer, grade);
+            let probe = Probe { sent, commit_micros, can_lead: is_ready && fitness.counts, fitness: Some(fitness) };
+            self.host.send_to_replica(peer, ReplicaMessage { term: status.term.0, body: Some(Body::Probe(probe)) });
         }
     }
 
     pub(in crate::consensus::driver) fn on_probe(&mut self, now: Instant, from: NodeId, probe: Probe) {
         let commit_time = probe.commit_micros.map(Duration::from_micros);
         self.probes.peers.entry(from).or_default().report =
-            Some((now, Report { commit_time, can_lead: probe.can_lead }));
-        let body = Some(Body::ProbeReply(ProbeReply { sent: probe.sent, wall_clock_ms: self.host.wall_clock_ms() }));
+            Some((now, Report { commit_time, can_lead: probe.can_lead, fitness: probe.fitness }));
+        let body = Some(Body::ProbeReply(ProbeReply {
+            sent: probe.sent,
+            wall_clock_ms: self.host.wall_clock_ms(),
+            needs_repair: self.fitness.symptoms.needs_repair,
+        }));
         self.host.send_to_replica(from, ReplicaMessage { term: self.node.status().term.0, body });
     }
 
@@ -113,6 +120,7 @@ impl<H: Host> Driver<H> {
         }
         peer.round_trips.push_back(now.since(sent_at));
         peer.replied_at = Some(now);
+        peer.needs_repair = reply.needs_repair;
     }
 
     /// Returns how long a commit would take if this node were the leader. The result is based on all
@@ -153,16 +161,12 @@ impl<H: Host> Driver<H> {
         };
         let mut distances: Vec<Duration> = voters.iter().filter_map(distance).collect();
         distances.sort_unstable();
-        Some(*distances.get(voters.len() / 2)? + self.probes.sync_time)
+        Some(*distances.get(voters.len() / 2)? + self.fitness.symptoms.sync_time)
     }
 
-    fn can_lead(&self, now: Instant) -> bool {
-        let (status, timeout) = (self.node.status(), self.config.election_timeout);
-        status.role != Role::Candidate
-            && status.repair.is_none()
-            && !status.installing_snapshot
-            && !self.is_draining
-            && self.probes.sync_time * SYNCS_PER_TIMEOUT_MIN < timeout
-            && self.freshness.fresh_at().is_some_and(|at| now.since(at) <= timeout.max(PROBE_INTERVAL))
+    fn is_up_to_date(&self, now: Instant) -> bool {
+        self.freshness
+            .fresh_at()
+            .is_some_and(|at| now.since(at) <= self.config.election_timeout.max(2 * PROBE_INTERVAL))
     }
 }

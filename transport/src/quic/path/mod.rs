@@ -1,8 +1,11 @@
-//! The path on which a client's datagrams travel: UDP, or a tunnel.
+//! The path on which the datagrams of a connection travel: UDP, or a tunnel.
+
+pub(crate) mod tcp_entrance;
+pub(crate) mod tunnel;
 
 use crate::quic::error::ConnectError;
+use crate::quic::path::tunnel::{TUNNEL_PREFACE, TunnelSocket};
 use crate::quic::tls::Protocol;
-use crate::quic::tunnel::{TUNNEL_PREFACE, TunnelSocket};
 use crate::quic::{self, Endpoint, dial};
 use quinn::{Connection, EndpointConfig};
 use std::io;
@@ -16,6 +19,8 @@ use tokio::time::{sleep, timeout};
 
 /// How long UDP may stay silent before TCP is tried. QUIC repeats a lost first packet just before.
 const TCP_AFTER: Duration = Duration::from_millis(160);
+/// How long a connection on a preferred path may take before the next path is tried too.
+pub(crate) const NEXT_PATH_AFTER: Duration = Duration::from_millis(300);
 /// How long a tunnel that is no longer needed stays open to deliver the end of its connection.
 const LINGER: Duration = Duration::from_secs(1);
 /// How long QUIC has to process the last datagrams of a tunnel, which may contain replies.
@@ -32,6 +37,32 @@ static EXITING: LazyLock<watch::Sender<()>> = LazyLock::new(watch::Sender::defau
 pub async fn end_tunnels() {
     EXITING.send_replace(());
     let _closed = timeout(EXIT_WAIT_MAX, EXITING.closed()).await;
+}
+
+/// The paths that a dial tries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_enums, reason = "internal")]
+pub enum PathOrder {
+    /// UDP, and then a tunnel to the TCP port with the same number.
+    UdpFirst,
+    /// The tunnel, and then UDP.
+    TcpFirst,
+    /// UDP without a fallback.
+    UdpOnly,
+    /// The tunnel without a fallback.
+    TcpOnly,
+}
+
+impl PathOrder {
+    /// Whether the tunnel is the first choice.
+    #[must_use]
+    pub fn prefers_tcp(self) -> bool {
+        matches!(self, PathOrder::TcpFirst | PathOrder::TcpOnly)
+    }
+
+    pub(crate) fn without_fallback(self) -> PathOrder {
+        if self.prefers_tcp() { PathOrder::TcpOnly } else { PathOrder::UdpOnly }
+    }
 }
 
 /// An endpoint that dials one connection. It must live as long as that connection.
@@ -81,15 +112,18 @@ impl Path {
     }
 
     async fn tcp(remote: SocketAddr) -> io::Result<Path> {
-        let mut stream = TcpStream::connect(remote).await?;
-        stream.set_nodelay(true)?;
-        stream.write_all(TUNNEL_PREFACE).await?;
-        let (reader, writer) = stream.into_split();
+        let (reader, writer) = open_tunnel(remote).await?.into_split();
         Path::tunnel(remote, reader, writer, Some(EXITING.subscribe()))
     }
 
     pub(crate) fn is_tunnel(&self) -> bool {
         matches!(self, Path::Tunnel { .. })
+    }
+
+    pub(crate) fn endpoint(&self) -> &quinn::Endpoint {
+        match self {
+            Path::Udp(Endpoint { quic, .. }) | Path::Tunnel { quic, .. } => quic,
+        }
     }
 
     /// Runs the TLS handshake. Fails as soon as a tunnel ends.
@@ -123,30 +157,55 @@ async fn ended(mut open: watch::Receiver<()>) -> String {
     "the tunnel to it was closed".to_owned()
 }
 
-/// Connects over UDP and, if `may_use_tcp` and UDP stays silent, also over TCP. If TCP does not reach
-/// a node either, the result is that of UDP.
+/// Connects to a TCP port, and asks for a tunnel.
+pub(crate) async fn open_tunnel(remote: SocketAddr) -> io::Result<TcpStream> {
+    let mut stream = TcpStream::connect(remote).await?;
+    stream.set_nodelay(true)?;
+    stream.write_all(TUNNEL_PREFACE).await?;
+    Ok(stream)
+}
+
+/// Connects on the first path that reaches a node. If neither path does, the result is that of UDP.
 pub(crate) async fn udp_or_tcp<T, Attempt>(
     address: &str,
     remote: SocketAddr,
-    may_use_tcp: bool,
+    order: PathOrder,
     connect: impl Fn(Path) -> Attempt,
 ) -> Result<T, ConnectError>
 where
     Attempt: Future<Output = Result<T, ConnectError>>,
 {
+    if order == PathOrder::TcpOnly {
+        let path = Path::tcp(remote).await.map_err(|cause| ConnectError::socket(address, &cause))?;
+        return Box::pin(connect(path)).await;
+    }
     let endpoint = quic::dialler(remote).map_err(|cause| ConnectError::socket(address, &cause))?;
     let socket = endpoint.socket.clone();
+    let over_udp = async {
+        if order.prefers_tcp() {
+            sleep(NEXT_PATH_AFTER).await;
+        }
+        connect(Path::Udp(endpoint)).await
+    };
+    let is_tcp_wanted = || order.prefers_tcp() || !socket.has_received();
     let over_tcp = async {
-        let _closed_or_silent = timeout(TCP_AFTER, socket.reported_closed(remote)).await;
-        if socket.has_received() {
+        if !order.prefers_tcp() {
+            let _closed_or_silent = timeout(TCP_AFTER, socket.reported_closed(remote)).await;
+        }
+        if !is_tcp_wanted() {
             return None;
         }
-        let path = Path::tcp(remote).await.ok().filter(|_| !socket.has_received())?;
-        Some(Box::pin(connect(path)).await).filter(|outcome| outcome.as_ref().err().is_none_or(dial::is_from_node))
+        let path = Path::tcp(remote).await.ok().filter(|_| is_tcp_wanted())?;
+        Some(Box::pin(connect(path)).await).filter(has_reached_node)
     };
     tokio::select! {
         biased;
-        outcome = connect(Path::Udp(endpoint)) => outcome,
-        Some(outcome) = over_tcp, if may_use_tcp => outcome,
+        outcome = over_udp => outcome,
+        Some(outcome) = over_tcp, if order != PathOrder::UdpOnly => outcome,
     }
+}
+
+/// Whether another path would give the same outcome.
+pub(crate) fn has_reached_node<T>(outcome: &Result<T, ConnectError>) -> bool {
+    outcome.as_ref().err().is_none_or(dial::is_from_node)
 }

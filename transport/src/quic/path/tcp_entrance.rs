@@ -1,6 +1,8 @@
-//! The node's side of the tunnels in which clients reach the client port over TCP.
+//! The node's side of the tunnels in which clients and peers reach it over TCP.
 
-use crate::quic::tunnel::{TUNNEL_PREFACE, TunnelSocket};
+use crate::quic;
+use crate::quic::path::tunnel::{TUNNEL_PREFACE, TunnelSocket};
+use crate::quic::tls::{Credentials, Protocol};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
@@ -14,16 +16,23 @@ use tokio::time::{Instant, sleep};
 /// Anybody can open a tunnel, so it is closed after this time without an admitted connection.
 const UNUSED_MAX: Duration = Duration::from_secs(5);
 
-/// Accepts TCP connections that carry the native protocol.
+/// Accepts TCP connections that carry QUIC.
 pub struct TcpEntrance {
-    pub(super) socket: Arc<TunnelSocket>,
+    socket: Arc<TunnelSocket>,
     /// For each tunnel, a value of which every admitted connection has a reference.
     users: Mutex<HashMap<SocketAddr, Weak<()>>>,
 }
 
 impl TcpEntrance {
-    pub(super) fn new() -> Arc<TcpEntrance> {
-        Arc::new(TcpEntrance { socket: TunnelSocket::new((Ipv6Addr::UNSPECIFIED, 0).into()), users: Mutex::default() })
+    /// Also returns the endpoint that accepts the connections in the tunnels.
+    pub(crate) fn new(
+        protocol: Protocol,
+        credentials: &Credentials,
+    ) -> io::Result<(Arc<TcpEntrance>, quinn::Endpoint)> {
+        let socket = TunnelSocket::new((Ipv6Addr::UNSPECIFIED, 0).into());
+        let server = quic::server_config(protocol, credentials);
+        let endpoint = quic::endpoint_on(socket.clone(), credentials.endpoint_config(protocol), Some(server))?;
+        Ok((Arc::new(TcpEntrance { socket, users: Mutex::default() }), endpoint))
     }
 
     /// Returns whether a TCP connection that begins with this byte is meant to be a tunnel.
@@ -33,7 +42,7 @@ impl TcpEntrance {
     }
 
     /// Keeps the tunnel from this address open while the returned value lives.
-    pub(super) fn hold(&self, remote: SocketAddr) -> Option<Arc<()>> {
+    pub(crate) fn hold(&self, remote: SocketAddr) -> Option<Arc<()>> {
         self.users.lock().get(&remote)?.upgrade()
     }
 

@@ -1,0 +1,95 @@
+//! The thread that checks that the files for the next start exist, and that the disk still serves reads. The log
+//! checks its own files (`log.rs`).
+
+use super::space::is_stopped;
+use crate::config::Configuration;
+use crate::metrics::Metrics;
+use crate::node::disk::findings::Findings;
+use flume::Receiver;
+use replica::internal::shared_state::SharedState;
+use rustix::io::Errno;
+use std::convert::Infallible;
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use storage::state::{EngineError, RocksEngine};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Inodes are scarce if fewer than this many, and fewer than a tenth, are free.
+const FREE_INODES_MIN: u64 = 10_000;
+
+/// The data that the thread owns.
+pub(crate) struct FileCheck {
+    shared: Arc<SharedState>,
+    findings: Arc<Findings>,
+    metrics: Arc<Metrics>,
+    data_dir: PathBuf,
+    /// The files outside the log and the state that this start has found.
+    other_files: Vec<PathBuf>,
+}
+
+impl FileCheck {
+    pub(crate) fn new(
+        config: &Configuration,
+        shared: Arc<SharedState>,
+        findings: Arc<Findings>,
+        metrics: Arc<Metrics>,
+    ) -> FileCheck {
+        let data_dir = config.node.data_dir.clone();
+        let tls = config.tls.clone();
+        let files = [data_dir.join("IDENTITY"), tls.ca, tls.cert, tls.key, tls.api_cert, tls.api_key];
+        let other_files = files.into_iter().chain(tls.api_client_ca).filter(|file| file.is_file()).collect();
+        FileCheck { shared, findings, metrics, data_dir, other_files }
+    }
+
+    /// Runs until the sender of `stop` is dropped.
+    pub(crate) fn run(&self, stop: &Receiver<Infallible>) {
+        while !is_stopped(stop, INTERVAL) {
+            if let Err(error) = self.check_state(self.shared.reader().engine()) {
+                self.findings.record(error.into());
+            }
+            let unusable_file = self.find_unusable_file();
+            let free_inodes = self.scarce_inodes();
+            let mut found = self.findings.lock();
+            found.unusable_file = unusable_file;
+            found.free_inodes = free_inodes;
+        }
+    }
+
+    fn check_state(&self, engine: &RocksEngine) -> Result<(), EngineError> {
+        let missing = engine.find_missing_file()?;
+        let before = std::mem::replace(&mut self.findings.lock().missing, missing.clone());
+        if let Some(file) = missing.filter(|_| before.is_none()) {
+            tracing::error!(file = %file.display(), "a file of the state is missing or incomplete, so the next start would fail");
+        }
+        // Requests may not touch a failing disk for a long time, because the data that they use is cached.
+        let tables = engine.table_files()?;
+        let Some((table, bytes)) = tables.get(rand::random_range(0..tables.len().max(1))) else { return Ok(()) };
+        let read =
+            self.metrics.vitals.read.during(|| File::open(table)?.read_at(&mut [0], rand::random_range(0..=*bytes)));
+        if let Err(error) = read
+            && error.kind() != ErrorKind::NotFound
+        {
+            self.findings.record_read_error(format!("{}: {error}", table.display()));
+        }
+        Ok(())
+    }
+
+    fn find_unusable_file(&self) -> Option<String> {
+        self.other_files.iter().find_map(|file| match fs::read(file) {
+            Ok(contents) => contents.is_empty().then(|| format!("{} is empty", file.display())),
+            Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) => None,
+            Err(error) => Some(format!("{}: {error}", file.display())),
+        })
+    }
+
+    /// A file system without a limit reports zero inodes.
+    fn scarce_inodes(&self) -> Option<u64> {
+        let volumes =
+            ["state", "wal"].into_iter().filter_map(|name| rustix::fs::statvfs(self.data_dir.join(name)).ok());
+        volumes.filter(|it| it.f_favail < FREE_INODES_MIN.min(it.f_files / 10)).map(|it| it.f_favail).min()
+    }
+}
