@@ -14,7 +14,7 @@ import (
 type usage map[string]int64
 
 // slack is how much each resource may grow in a run of any length, as caches and pools fill.
-var slack = usage{"descriptors": 20, "files": 20, "tables and segments": 60, "bytes of memory": memoryMiB << 20 / 4}
+var slack = usage{"descriptors": 20, "files": 20, "small tables and segments": 60, "bytes of memory": memoryMiB << 20 / 4}
 
 var anonymousMemory = regexp.MustCompile(`RssAnon:\s*(\d+) kB`)
 
@@ -71,9 +71,12 @@ func (m *member) measure() usage {
 			used["descriptors"]++
 		}
 	}
-	_ = filepath.WalkDir(m.node.Dir, func(path string, _ os.DirEntry, _ error) error {
+	_ = filepath.WalkDir(m.node.Dir, func(path string, entry os.DirEntry, _ error) error {
 		if isData(path) {
-			used["tables and segments"]++
+			// The large files grow with the history.
+			if info, err := entry.Info(); err == nil && (info.Size() < 256<<10 || filepath.Ext(path) == ".wal") {
+				used["small tables and segments"]++
+			}
 		} else {
 			used["files"]++
 		}

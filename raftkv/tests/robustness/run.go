@@ -116,6 +116,8 @@ func (r *run) endHistory() (*model, []time.Time) {
 }
 
 func (r *run) perform(s step) {
+	for s.fault.needsUpgrade && r.upgradeOne() {
+	}
 	ordered := r.fromLeader()
 	var scenes []scene
 	var victims []*member
@@ -124,7 +126,6 @@ func (r *run) perform(s step) {
 		victims = append(victims, ordered[position])
 	}
 	r.beginStep(s.fault.name, s.action.name)
-	r.hasVictimLed.Store(slices.Contains(s.victims, 0))
 	r.note("%v: %v, while %v leads", s, victims, ordered[0])
 
 	var remedies []remedy

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 )
 
@@ -39,8 +38,6 @@ type violation struct {
 	message string
 	// during has the names of the current fault and action, and after has those of all steps since the last restore.
 	during, after []string
-	// A victim of the fault has been the leader during the step.
-	hasVictimLed bool
 }
 
 // timeline records what the test has done, and what went wrong.
@@ -50,7 +47,6 @@ type timeline struct {
 	lines         []string
 	violations    []violation
 	during, after []string
-	hasVictimLed  atomic.Bool
 	// A lasting violation is reported once in each step.
 	reported []string
 }
@@ -69,7 +65,6 @@ func (l *timeline) beginStep(names ...string) {
 	defer l.mutex.Unlock()
 	l.during, l.reported = names, nil
 	l.after = append(l.after, names...)
-	l.hasVictimLed.Store(false)
 }
 
 // forgetSteps keeps the faults of a lost cluster from excusing its successor.
@@ -81,7 +76,7 @@ func (l *timeline) forgetSteps() {
 
 func (l *timeline) violate(broken rule, format string, arguments ...any) {
 	l.mutex.Lock()
-	v := violation{broken, fmt.Sprintf(format, arguments...), l.during, l.after, l.hasVictimLed.Load()}
+	v := violation{broken, fmt.Sprintf(format, arguments...), l.during, l.after}
 	label := v.label()
 	isNew := !slices.Contains(l.reported, label)
 	if isNew {

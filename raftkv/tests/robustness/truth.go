@@ -7,8 +7,6 @@ import (
 	"strings"
 	"sync"
 	"time"
-
-	"raftkv/testbed/nodes"
 )
 
 // verdict is the response of /raft/health. Its level is empty if the node has not responded.
@@ -50,12 +48,6 @@ func (r *run) watchVerdicts() *verdicts {
 			// A node that does not respond has no verdict.
 			_, _ = web.send(ctx, "GET", "/raft/health", "", &v)
 			all.add(observer, v)
-			var status nodes.Status
-			if observer.isSuspect.Load() {
-				if _, err := web.send(ctx, "GET", "/raft/status", "", &status); err == nil && status.Leader == status.Node {
-					r.hasVictimLed.Store(true)
-				}
-			}
 			for _, m := range r.members {
 				isBlamed := slices.ContainsFunc(v.Problems, func(p problem) bool { return p.names(m) && p.Level != "warning" })
 				isInnocent := !r.mayStall.Load() && !observer.isSuspect.Load() && !m.isSuspect.Load()

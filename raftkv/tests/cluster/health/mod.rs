@@ -2,6 +2,8 @@
 
 mod doctor;
 mod resources;
+mod sick_disks;
+mod sick_links;
 mod states;
 
 use crate::common::https::request;
@@ -49,6 +51,39 @@ impl Expected<'_> {
 /// Returns the verdict that the dashboard shows.
 async fn verdict(cluster: &Cluster, node: &TestNode) -> Value {
     request(cluster, node, Request::get("/raft/health").body(Body::empty()).unwrap()).await.json()
+}
+
+/// Waits until the verdict of `observer` attributes a problem to `culprit`.
+async fn names(cluster: &Cluster, observer: usize, kind: &str, culprit: usize) {
+    until(kind, async || {
+        let verdict = verdict(cluster, &cluster.nodes[observer]).await;
+        let mut problems = verdict["problems"].as_array().into_iter().flatten();
+        if problems.any(|it| it["kind"] == kind && it["node"] == culprit + 1) {
+            Ok(())
+        } else {
+            Err(format!("{verdict:#}"))
+        }
+    })
+    .await;
+}
+
+/// Waits until a client that knows only this node can write.
+async fn serves(cluster: &Cluster, node: usize) {
+    until("a write", async || {
+        let response =
+            request(cluster, &cluster.nodes[node], Request::put("/v1/kv/served").body(Body::from("yes")).unwrap())
+                .await;
+        if response.status.is_success() { Ok(()) } else { Err(format!("{:?}", response.body)) }
+    })
+    .await;
+}
+
+/// Waits until `observer` follows another leader than `former`.
+async fn replaces(cluster: &Cluster, observer: usize, former: usize) {
+    eventually("another leader", async || {
+        cluster.nodes[observer].status().await?.leader.filter(|id| *id != former as u64 + 1)
+    })
+    .await;
 }
 
 /// Waits until the CLI and every node call the cluster healthy.

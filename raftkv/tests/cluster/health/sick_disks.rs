@@ -1,0 +1,103 @@
+//! Disks that half work, and files that are damaged while a node runs.
+
+use super::{names, random_value, recovers, replaces, serves};
+use crate::common::bed::Bed;
+use crate::common::https::request;
+use crate::common::{Cluster, TestNode};
+use axum::body::Body;
+use axum::http::{Request, StatusCode};
+use serde_json::json;
+
+/// Puts old values into the tables of every node.
+async fn write_history(cluster: &mut Cluster) {
+    let client = cluster.client();
+    for _ in 0..8 {
+        client.put(("key", random_value(100_000))).await.unwrap();
+    }
+    cluster.settled().await;
+    for node in &cluster.nodes {
+        cluster.sh(&save_from(node));
+    }
+}
+
+fn save_from(node: &TestNode) -> String {
+    format!("raftkv-cli snapshot save backup --endpoints {}", node.client_address())
+}
+
+fn damage_history(cluster: &Cluster, node: &TestNode) {
+    let largest = format!("$(ls -S {}/state/db-*/*.sst | head -n 1)", node.data().display());
+    cluster.sh(&format!("printf rot | dd of={largest} bs=1 seek=350000 conv=notrunc"));
+    cluster.says(&save_from(node), 9, "checksum");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_only_voter_reports_its_files_while_its_keys_can_be_saved() {
+    let mut cluster = Cluster::start(1).await;
+    write_history(&mut cluster).await;
+    let data = cluster.nodes[0].data();
+    cluster.sh(&format!("cd {}; mkdir ../gone; mv IDENTITY state/db-*/*.sst ../gone", data.display()));
+    names(&cluster, 0, "damaged", 0).await;
+    names(&cluster, 0, "file_unusable", 0).await;
+    cluster.sh("raftkv-cli export >keys; test -s keys");
+    cluster.sh(&format!("cd {}; mv ../gone/*.sst state/db-*/; mv ../gone/IDENTITY .", data.display()));
+    recovers(&cluster).await;
+
+    damage_history(&cluster, &cluster.nodes[0]);
+    names(&cluster, 0, "damaged", 0).await;
+    serves(&cluster, 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs testbed: make test-all"]
+async fn a_damaged_leader_hands_over_and_keeps_its_vote_until_the_others_can_spare_it() {
+    let Some(bed) = Bed::enter() else { return };
+    let mut cluster = bed.start(3).await;
+    write_history(&mut cluster).await;
+    let damaged = cluster.agreed_leader().await;
+    let [intact, absent] = [1, 2].map(|offset| (damaged + offset) % 3);
+    cluster.nodes[absent].stop();
+    damage_history(&cluster, &cluster.nodes[damaged]);
+    replaces(&cluster, intact, damaged).await;
+    names(&cluster, intact, "unfit", damaged).await;
+    serves(&cluster, intact).await;
+
+    cluster.nodes[absent].start();
+    assert_eq!(cluster.nodes[damaged].wait().code(), Some(1));
+    cluster.nodes[damaged].start();
+    cluster.nodes[damaged].logs("this node is repaired").await;
+    recovers(&cluster).await;
+    cluster.sh(&save_from(&cluster.nodes[damaged]));
+}
+
+async fn a_leader_recovers_from(fault: serde_json::Value) {
+    let Some(bed) = Bed::enter_with(&["-calls=read"]) else { return };
+    let mut cluster = bed.start(3).await;
+    write_history(&mut cluster).await;
+    let sick = cluster.agreed_leader().await;
+    let other = (sick + 1) % 3;
+    let fault = cluster.nodes[sick].machine().disk_fault(&fault);
+    replaces(&cluster, other, sick).await;
+    names(&cluster, other, "unfit", sick).await;
+    cluster.nodes[sick].logs("sends its clients to other nodes").await;
+    for path in ["/readyz", "/health", "/v1/kv/key"] {
+        let response = request(&cluster, &cluster.nodes[sick], Request::get(path).body(Body::empty()).unwrap()).await;
+        assert_eq!(response.status, StatusCode::SERVICE_UNAVAILABLE, "{path}");
+    }
+    cluster.sh(&format!("raftkv-cli get key --endpoints {} >value", cluster.nodes[sick].client_address()));
+    drop(fault);
+    recovers(&cluster).await;
+    serves(&cluster, sick).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs testbed: make test-all"]
+async fn a_node_whose_reads_hang_sends_its_clients_elsewhere() {
+    a_leader_recovers_from(json!({"call": "read", "path": "sst$", "hang": true})).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs testbed: make test-all"]
+async fn a_node_whose_reads_fail_sends_its_clients_elsewhere() {
+    // The node stops if it cannot apply an entry, so its other threads can still read.
+    a_leader_recovers_from(json!({"call": "read", "path": "sst$", "thread": "files|scrub", "errno": 5})).await;
+}
