@@ -19,7 +19,7 @@ ENV PATH=/usr/bin \
     RAFTKV_KEY=/data/admin/client.key
 USER 65532:65532
 VOLUME /data
-EXPOSE 7420/tcp 7420/udp 7421/udp
+EXPOSE 7420/tcp 7420/udp 7421/tcp 7421/udp
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["raftkv", "probe"]
 ENTRYPOINT ["raftkv"]
 CMD ["run", "--dir", "/data"]

@@ -50,7 +50,13 @@ fn outdated_revision(one: &Observation) -> Option<Finding> {
 /// Finds the reason why a node cannot acknowledge a write now. A cause takes precedence over its
 /// symptoms.
 fn fault(one: &Observation, all: &[Observation], is_outage: bool) -> Option<Finding> {
-    if let Some(finding) = one.report.as_ref().and_then(|it| disk::write_fault(it).or_else(|| disk::read_fault(it))) {
+    let no_peer = Peer::default();
+    let peers = leader(all).and_then(|(leader, _)| leader.report.as_ref()).map(|report| &report.peers);
+    let peer = peers.and_then(|peers| peers.iter().find(|it| Some(it.id) == one.id())).unwrap_or(&no_peer);
+    // A fault of reads must not hide that the node is missing from the quorum.
+    let acknowledges = !one.is_under_repair() && peer.silent_ms.is_none() && peer.behind_ms <= WAIT_MS_MAX;
+    let of_disk = |report| disk::write_fault(report).or_else(|| disk::read_fault(report).filter(|_| acknowledges));
+    if let Some(finding) = one.report.as_ref().and_then(of_disk) {
         return Some(finding);
     }
     let Some(status) = &one.status else { return Some(unreachable(one, all, is_outage)) };
@@ -63,10 +69,8 @@ fn fault(one: &Observation, all: &[Observation], is_outage: bool) -> Option<Find
         return (status.leader == 0)
             .then(|| finding(Kind::NotAMember, message, "check its log; if it was removed, stop it"));
     };
-    let (no_report, no_peer) = (Report::default(), Peer::default());
+    let no_report = Report::default();
     let report = one.report.as_ref().unwrap_or(&no_report);
-    let peers = leader(all).and_then(|(leader, _)| leader.report.as_ref()).map(|report| &report.peers);
-    let peer = peers.and_then(|peers| peers.iter().find(|peer| peer.id == member.id)).unwrap_or(&no_peer);
     // A node that is still connected has only a warning about its file.
     if (status.leader == 0 || peer.silent_ms.is_some())
         && let Some((message, next)) = settings::conflict(one, all)

@@ -85,6 +85,7 @@ pub fn is_free_run_of_three(port: u16) -> bool {
     UdpSocket::bind((Ipv4Addr::LOCALHOST, port))
         .and_then(|_clients| TcpListener::bind((Ipv4Addr::LOCALHOST, port)))
         .and_then(|_api| UdpSocket::bind((Ipv4Addr::LOCALHOST, port + 1)))
+        .and_then(|_peers| TcpListener::bind((Ipv4Addr::LOCALHOST, port + 1)))
         .and_then(|_peers| TcpListener::bind((Ipv4Addr::LOCALHOST, port + 2)))
         .is_ok()
 }

@@ -18,6 +18,7 @@ pub(crate) struct Vitals {
     pub(crate) log: DiskActivity,
     pub(crate) probe: DiskActivity,
     pub(crate) read: DiskActivity,
+    pub(crate) scrub: DiskActivity,
     pub(crate) disk: Mutex<DiskCondition>,
     pub(crate) of_driver: Mutex<Measurements>,
     /// The start of each of the latest periods with durable writes, and the fastest write in it.

@@ -198,7 +198,11 @@ impl Host for ThreadHost {
                 tracing::warn!(%error, "cannot remove the snapshot installation marker");
             }
         });
-        let done = Box::new(move || log.send(LogJob::Install { install, finished }));
+        let findings = self.findings.clone();
+        let done = Box::new(move || {
+            findings.lock().corruption = None;
+            log.send(LogJob::Install { install, finished });
+        });
         self.state.send(StateJob::Install { position: install.position, done });
     }
 

@@ -157,7 +157,9 @@ pub(super) fn start(
     threads.push(failures.spawn("disk", move || disk.run(&stopped))?);
     threads.extend(start_checks(config, handles, &stop)?);
     let (_, reporter, metrics) = reporting();
-    threads.push(failures.spawn("reclaim", move || space::reclaim(&shared, turn, &stop, &reporter, &metrics))?);
+    let findings = server.findings.clone();
+    threads
+        .push(failures.spawn("reclaim", move || space::reclaim(&shared, turn, &stop, &findings, &reporter, &metrics))?);
     let (inbox, reporter, _) = reporting();
     let state = server.shared.clone();
     threads.push(failures.spawn("loader", move || run_loader(&reader, &state, &jobs.loads, &inbox, &reporter))?);

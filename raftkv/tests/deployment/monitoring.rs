@@ -72,6 +72,10 @@ async fn each_alert_fires_in_its_trouble() {
     sees("RaftkvBackupOld").await;
     report_changes_stored(&cluster, SystemTime::now() - Duration::from_secs(3600)).await;
     sees("RaftkvBackupLagging").await;
+    let identity = cluster.nodes[0].data().join("IDENTITY");
+    std::fs::rename(&identity, identity.with_extension("moved")).unwrap();
+    sees("RaftkvNeedsAttention").await;
+    std::fs::rename(identity.with_extension("moved"), &identity).unwrap();
     let mut connection = http2(&cluster, &cluster.nodes[0]).await;
     let events = || hyper::Request::get(url(&cluster.nodes[0], "/raft/events")).body(Body::empty()).unwrap();
     let streams = join_all((0..256).map(|_| connection.send_request(events()))).await;

@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"time"
 
@@ -155,7 +156,9 @@ func (r *run) compareRestored(recorded *model, printed string, admin user) (revi
 // compareStates allows for short leases that have expired since the copy was made.
 func compareStates(copied, original []pair) error {
 	for _, p := range original {
-		if (p.lease == 0 || p.lease == secretLease) && !slices.Contains(copied, p) {
+		// A leader deletes the request to promote a member that no longer exists.
+		isKept := !strings.HasPrefix(p.key, ".raftkv/promotions/")
+		if (p.lease == 0 || p.lease == secretLease) && isKept && !slices.Contains(copied, p) {
 			return fmt.Errorf("%+v is missing", p)
 		}
 	}

@@ -9,7 +9,8 @@
 //! which ask whether the entries have arrived, go on the bulk stream too, because they must not
 //! overtake the entries. So do the commands that a follower forwards. Everything else goes on the
 //! *control* stream. The control stream has priority, so a vote or a heartbeat never waits behind
-//! megabytes of entries. There is no order across streams, and the Raft core needs none.
+//! megabytes of entries, except in the buffers of a TCP tunnel.
+//! There is no order across streams, and the Raft core needs none.
 //!
 //! # Bounds
 //!

@@ -29,7 +29,7 @@ use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tracing::{info, warn};
 
@@ -45,8 +45,10 @@ const PROBED_TICKS: [u32; 3] = [2, 4, 8];
 const PROBE_TICK: Duration = Duration::from_millis(60);
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// How often a link on a fallback path tries its preferred path.
-const RETURN_INTERVAL: Duration = Duration::from_secs(2);
+/// How often a link on a fallback path tries its preferred path. The interval doubles if that path fails again
+/// within the longest interval.
+const RETURN_INTERVAL_MIN: Duration = Duration::from_secs(2);
+const RETURN_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 /// The sending side of the link to one peer.
 pub(crate) struct Outgoing {
@@ -260,6 +262,7 @@ async fn run_until_stopped(link: &Outgoing, shared: &Shared, endpoint: &Endpoint
     let log = LogLimit::new();
     let mut last_error = String::new();
     let mut is_replacement = false;
+    let mut return_interval = RETURN_INTERVAL_MIN;
     let dialler = Dialler { peer: link.peer, shared, endpoint, config, order: shared.order };
     loop {
         let announced = link.announced.lock().clone().filter(|_| !shared.is_leading.load(Ordering::Relaxed));
@@ -287,9 +290,14 @@ async fn run_until_stopped(link: &Outgoing, shared: &Shared, endpoint: &Endpoint
                 *link.last_dial.lock() = Some(Ok(dialled.address.clone()));
                 backoff.reset();
                 last_error.clear();
-                while let Some(preferred) = serve(link, dialler, &dialled).await {
+                let mut returned_at = None;
+                while let Some(preferred) = serve(link, dialler, &dialled, return_interval).await {
                     dialled = preferred;
+                    returned_at = Some(Instant::now());
                 }
+                let is_unstable = returned_at.is_some_and(|at| at.elapsed() < RETURN_INTERVAL_MAX);
+                return_interval =
+                    if is_unstable { RETURN_INTERVAL_MAX.min(2 * return_interval) } else { RETURN_INTERVAL_MIN };
             }
             Err(error) => {
                 let text = error.to_string();
@@ -309,7 +317,7 @@ async fn run_until_stopped(link: &Outgoing, shared: &Shared, endpoint: &Endpoint
 }
 
 /// Runs the streams of one connection until it ends. Returns the connection that replaces a fallback.
-async fn serve(link: &Outgoing, dialler: Dialler<'_>, dialled: &Dialled) -> Option<Dialled> {
+async fn serve(link: &Outgoing, dialler: Dialler<'_>, dialled: &Dialled, return_interval: Duration) -> Option<Dialled> {
     let Dialled { connection, path, address, .. } = dialled;
     let shared = dialler.shared;
     info!(node = %shared.id, peer = %link.peer, address, over_tcp = path.is_tunnel(), "connected to peer");
@@ -323,13 +331,14 @@ async fn serve(link: &Outgoing, dialler: Dialler<'_>, dialled: &Dialled) -> Opti
     link.open(tls::negotiated(connection, &peer));
     shared.counters.connects.fetch_add(1, Ordering::Relaxed);
     (shared.handler)(Inbound::Connected(link.peer));
+    let is_fallback = path.is_tunnel() != dialler.order.prefers_tcp();
     let mut replacement = None;
     let cause = tokio::select! {
         cause = connection.closed() => cause.to_string(),
         cause = path.lost(connection, tls::Protocol::Peer) => cause,
         never = probe_when_quiet(connection, path) => match never {},
         never = link.quality.measure(connection, path.is_tunnel()) => match never {},
-        preferred = dial_preferred_path(dialler, address), if path.is_tunnel() != dialler.order.prefers_tcp() => {
+        preferred = dial_preferred_path(dialler, address, return_interval), if is_fallback => {
             replacement = Some(preferred);
             "the preferred path works again".to_owned()
         }
@@ -345,10 +354,10 @@ async fn serve(link: &Outgoing, dialler: Dialler<'_>, dialled: &Dialled) -> Opti
     replacement
 }
 
-async fn dial_preferred_path(dialler: Dialler<'_>, address: &str) -> Dialled {
+async fn dial_preferred_path(dialler: Dialler<'_>, address: &str, interval: Duration) -> Dialled {
     let dialler = Dialler { order: dialler.order.without_fallback(), ..dialler };
     loop {
-        tokio::time::sleep(RETURN_INTERVAL).await;
+        tokio::time::sleep(interval).await;
         if let Ok(dialled) = dialler.dial(address).await {
             return dialled;
         }

@@ -51,7 +51,7 @@ pub(crate) struct SaveArguments {
     /// The consistency level. A stale snapshot needs no quorum, but may lack the latest writes
     #[arg(long, default_value = "linearizable", value_parser = ["linearizable", "stale"])]
     level: String,
-    /// Have a node of version 0.2 or older read every row first. Newer nodes always do
+    /// Has no effect, because the node always reads every row first
     #[arg(long)]
     check: bool,
 }
@@ -107,7 +107,7 @@ async fn save(arguments: &SaveArguments, globals: &Globals) -> Result<(), Failur
             .with_next("raftkv-cli snapshot save backup.snapshot"));
     }
     directory_of(path).metadata().map_err(|cause| Failure::named_file(path, &cause))?;
-    let options = SnapshotOptions { stale: arguments.level == "stale", check: arguments.check };
+    let options = SnapshotOptions { stale: arguments.level == "stale", check: true };
     let mut attempt = 1;
     loop {
         let mut download =

@@ -21,7 +21,7 @@ pub(super) struct FullBackup<'a> {
     /// The destination, for messages.
     pub(super) to: &'a str,
     pub(super) recipients: Option<&'a Recipients>,
-    /// Whether the node reads every row, and the stored file is read back.
+    /// Whether the stored file is read back.
     pub(super) check: bool,
 }
 
@@ -35,7 +35,7 @@ impl FullBackup<'_> {
         let FullBackup { client, to, check, .. } = *self;
         let mut attempt = 1;
         let (name, hash) = loop {
-            let mut download = wait(Download::open(client, SnapshotOptions { stale: false, check }))?;
+            let mut download = wait(Download::open(client, SnapshotOptions { stale: false, check: true }))?;
             let stored = self.copy(&mut download, destination, &mut opened);
             wait(download.close());
             match stored {

@@ -52,6 +52,10 @@ pub(super) fn check(config: &Configuration, running: Option<RunningNode>, sectio
             Err(error) => section.error(anyhow!("cannot listen on {address} ({key}): {error}; {}", advice(&error))),
         }
     }
+    let peer = config.listen_peer();
+    if running.is_none() && bind(Protocol::Tcp, peer).is_err_and(|error| error.kind() == ErrorKind::AddrInUse) {
+        section.warning(format!("the TCP port {peer} is in use, so other members could reach this node only over UDP"));
+    }
 }
 
 fn advice(error: &io::Error) -> &'static str {

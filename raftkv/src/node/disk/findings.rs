@@ -12,7 +12,7 @@ pub(crate) struct Findings(Mutex<Found>);
 
 #[derive(Clone, Default)]
 pub(crate) struct Found {
-    /// The first corruption. Only a repair or a restart removes it.
+    /// The first corruption. Only a new state or a restart removes it.
     pub(crate) corruption: Option<StateError>,
     pub(crate) missing: Option<PathBuf>,
     /// The latest read that the disk has failed. A later scrub that succeeds removes it.
@@ -64,6 +64,10 @@ error
 }
 
 impl Found {
+    pub(crate) fn is_readable(&self) -> bool {
+        self.corruption.is_none() && self.missing.is_none() && self.read_error.is_none()
+    }
+
     /// Describes why the state needs a repair.
     pub(crate) fn damage(&self) -> Option<String> {
         let missing = self.missing.as_ref().map(|file| format!("{} is missing or incomplete", file.display()));

@@ -59,7 +59,8 @@ impl Scrubber {
             }
             let step_began = Instant::now();
             // The reader is not kept, because a snapshot may replace the state during the pause.
-            let step = self.shared.reader().engine().scrub(&mut position, STEP_BYTES);
+            let step =
+                self.metrics.vitals.scrub.during(|| self.shared.reader().engine().scrub(&mut position, STEP_BYTES));
             let is_repeated = std::mem::replace(&mut has_failed, step.is_err());
             match step {
                 Ok(_) if position.is_at_end() => {}
@@ -86,7 +87,7 @@ impl Scrubber {
     fn scrub_log(&self) -> ControlFlow<()> {
         for segment in self.log.segments() {
             let began = Instant::now();
-            if let Err(error) = self.log.scrub(segment) {
+            if let Err(error) = self.log.scrub(segment).or_else(|_| self.log.scrub(segment)) {
                 tracing::error!(?error, "a file of the log cannot be read");
                 self.driver.push(Input::LogDamaged);
                 break;

@@ -13,6 +13,7 @@
 //! report such a failure, but an idle node would keep running with a broken disk.
 
 use crate::metrics::Metrics;
+use crate::node::disk::findings::Findings;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
 use flume::{Receiver, RecvTimeoutError};
@@ -65,6 +66,7 @@ pub(crate) fn reclaim(
     shared: &Arc<SharedState>,
     turn: Duration,
     stop: &Receiver<Infallible>,
+    findings: &Findings,
     failures: &FailureReporter,
     metrics: &Metrics,
 ) {
@@ -73,7 +75,10 @@ pub(crate) fn reclaim(
     loop {
         // Gets the reader for each step, because a snapshot may replace the state during the pause.
         let (reader, began) = (shared.reader(), Instant::now());
-        let rest = match reclaimer.step(&reader, began) {
+        // A RocksDB compaction that meets the damage would stop the node before its turn for a repair.
+        let is_readable = findings.lock().is_readable();
+        let step = if is_readable { reclaimer.step(&reader, began) } else { Ok(Reclaimed::Later) };
+        let rest = match step {
             Ok(Reclaimed::Nothing | Reclaimed::Later) => SAMPLE_INTERVAL,
             Ok(Reclaimed::Step { rest }) => {
                 metrics.reclaim_seconds.observe_since(began);

@@ -123,7 +123,7 @@ impl Executor {
     /// connection attempt, so that waiting requests do not each try a dead member in turn.
     async fn connection(&self, member: &wire::Member, timeout: Duration) -> Result<Arc<ClientConnection>, String> {
         let (address, deadline) = (member.peer_address.as_str(), Instant::now() + timeout);
-        let dialled = {
+        let slot = {
             let mut members = self.members.lock();
             // Members change over time, but there are never many at once.
             let key = (member.id, address.to_owned());
@@ -133,14 +133,26 @@ impl Executor {
             members.entry(key).or_default().clone()
         };
         let late = |_| format!("no connection to {address} within {} ms", timeout.as_millis());
-        let mut dialled = timeout_at(deadline, dialled.lock()).await.map_err(late)?;
-        let order = self.node.peer_paths;
-        if let Some((connection, since)) = &*dialled
-            && !connection.is_closed()
-            && (!connection.is_fallback(order) || since.elapsed() < FALLBACK_TIME_MAX)
-        {
-            return Ok(connection.clone());
+        let mut dialled = timeout_at(deadline, slot.lock()).await.map_err(late)?;
+        let open = dialled.as_mut().filter(|(connection, _)| !connection.is_closed());
+        let Some((connection, since)) = open else {
+            return Ok(dialled.insert((self.dial(member, deadline).await?, Instant::now())).0.clone());
+        };
+        let connection = connection.clone();
+        if connection.is_fallback(self.node.peer_paths) && since.elapsed() >= FALLBACK_TIME_MAX {
+            // Other requests keep using the old connection meanwhile.
+            *since = Instant::now();
+            drop(dialled);
+            if let Ok(new) = self.dial(member, deadline).await {
+                *slot.lock().await = Some((new, Instant::now()));
+            }
         }
+        Ok(connection)
+    }
+
+    async fn dial(&self, member: &wire::Member, deadline: Instant) -> Result<Arc<ClientConnection>, String> {
+        let address = &member.peer_address;
+        let order = self.node.peer_paths;
         let remaining = || deadline.saturating_duration_since(Instant::now());
         let connected = match Box::pin(ClientConnection::connect_to_port(
             Protocol::Peer,
@@ -164,7 +176,7 @@ impl Executor {
         if connection.negotiated().peer.node_id() != Some(NodeId(member.id)) {
             return Err(format!("node {} responds at {address} instead of node {}", hello.node, member.id));
         }
-        Ok(dialled.insert((Arc::new(connection), Instant::now())).0.clone())
+        Ok(Arc::new(connection))
     }
 }
 

@@ -20,6 +20,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use storage::wal::disk::Disk;
 
+/// Even a slow disk finishes a step of the scrub within this time.
+const SCRUB_STEP_TIME_MAX: Duration = Duration::from_secs(60);
+
 /// The latest verdict, its history, and the facts that this node contributes to the next verdict.
 pub(crate) struct Health {
     pub(crate) history: Mutex<History>,
@@ -109,7 +112,8 @@ impl Health {
     }
 
     fn read_wait(&self) -> Duration {
-        self.metrics.vitals.read.wait().max(self.node.reads.stuck_for())
+        let scrub = self.metrics.vitals.scrub.wait().saturating_sub(SCRUB_STEP_TIME_MAX);
+        self.metrics.vitals.read.wait().max(scrub).max(self.node.reads.stuck_for())
     }
 
     pub(crate) fn last_backup(&self) -> Option<u64> {

@@ -15,7 +15,7 @@ const BACKLOG_TIME: Duration = Duration::from_secs(10);
 /// A node is slow if every write to its disk takes this share of the election timeout.
 const SYNCS_PER_TIMEOUT_MIN: u32 = 4;
 /// A difference between two grades counts once it has lasted this long.
-pub(super) const CONFIRMATION: Duration = Duration::from_secs(3);
+const CONFIRMATION: Duration = Duration::from_secs(3);
 
 /// What a node has observed about its disk and its links.
 #[derive(Debug, Clone, Default)]
@@ -75,6 +75,8 @@ pub(in crate::consensus::driver) struct OwnFitness {
     pub(super) symptoms: Symptoms,
     slow: Streak,
     unfit: Streak,
+    /// How long the current stall has lasted on all voters.
+    shared_stall: Duration,
 }
 
 impl<H: Host> Driver<H> {
@@ -86,8 +88,15 @@ impl<H: Host> Driver<H> {
     /// Compares the condition of this node with that of the other voters.
     pub(in crate::consensus::driver) fn compare_fitness(&mut self, now: Instant) {
         let own = self.own_grade(now).condition;
-        let voters = self.node.status().membership.voters().iter();
-        let best = voters.filter_map(|voter| self.grade_of(now, *voter)).map(|it| it.condition).fold(own, Ord::min);
+        let status = self.node.status();
+        let others = status.membership.voters().iter().filter(|voter| **voter != status.id);
+        let best_other = others.filter_map(|voter| self.grade_of(now, *voter)).map(|it| it.condition).min();
+        let best = best_other.map_or(own, |other| other.min(own));
+        if own != Condition::Stalled {
+            self.fitness.shared_stall = Duration::ZERO;
+        } else if best_other == Some(Condition::Stalled) {
+            self.fitness.shared_stall = self.backlogs.age(now);
+        }
         self.fitness.slow.observe(now, best == Condition::Fit && own > best);
         self.fitness.unfit.observe(now, best < Condition::Damaged && own >= Condition::Damaged);
         self.node.set_reluctant(own > best);
@@ -101,13 +110,19 @@ impl<H: Host> Driver<H> {
 
     /// A leader that cannot hand over keeps serving, because its clients have nowhere else to go.
     pub(in crate::consensus::driver) fn readiness(&self, now: Instant) -> Readiness {
-        if self.fitness.unfit.has_lasted(now, CONFIRMATION) && self.node.status().role != Role::Leader {
+        if self.fitness.unfit.has_lasted(now, self.confirmation()) && self.node.status().role != Role::Leader {
             Readiness::Unfit
-        } else if self.fitness.slow.has_lasted(now, CONFIRMATION) {
+        } else if self.fitness.slow.has_lasted(now, self.confirmation()) {
             Readiness::Slow
         } else {
             Readiness::Ready
         }
+    }
+
+    /// Returns how long a difference must last. Machines differ, so a command that has kept all voters busy may take
+    /// twice as long here as on the fastest of them.
+    pub(super) fn confirmation(&self) -> Duration {
+        CONFIRMATION.max(self.fitness.shared_stall)
     }
 
     pub(super) fn stall_time(&self) -> Duration {

@@ -14,7 +14,7 @@
 //! No write is accepted during a transfer, and the core waits a whole election timeout for its target.
 //! If the driver has chosen the target, it gives up sooner, and tries another voter if it must hand over.
 
-use super::fitness::{CONFIRMATION, Grade, Streak};
+use super::fitness::{Grade, Streak};
 use super::{Choice, PendingTransfer, TransferRefusal};
 use crate::consensus::driver::{Driver, Host};
 use protocol::internal::replica::Condition;
@@ -53,6 +53,8 @@ pub(in crate::consensus::driver) struct Placement {
     commits: [LogIndex; 2],
     /// On a leader: for how long another voter has had a better grade.
     outclassed: Streak,
+    /// The transfers that this leader has attempted because of that. Each of them doubles the next wait.
+    attempts: u32,
     /// The grade of the leader at the latest check, if another voter had a better grade.
     bad_grade: Option<Grade>,
     former_leaders: BTreeMap<NodeId, FormerLeader>,
@@ -71,6 +73,7 @@ impl Placement {
     pub(in crate::consensus::driver) fn on_leader(&mut self, now: Instant, leader: Option<NodeId>) {
         self.fit_since.clear();
         self.outclassed = Streak::default();
+        self.attempts = 0;
         if let Some(new) = leader
             && let Some(old) = self.leader.replace(new).filter(|old| *old != new)
         {
@@ -129,6 +132,7 @@ impl<H: Host> Driver<H> {
         });
         // No write is accepted during a transfer, so a failed attempt is not repeated at once.
         self.placement.outclassed = Streak::default();
+        self.placement.attempts += u32::from(choice == Choice::ByFitness);
         self.start_transfer(now, Some(target), choice, waiter);
     }
 
@@ -155,7 +159,11 @@ impl<H: Host> Driver<H> {
         // The followers of a leader with poor links keep up only now and then.
         let is_outclassed = self.node.status().membership.voters().iter().any(|voter| is_fitter(*voter));
         self.placement.outclassed.observe(now, is_outclassed);
-        self.best_of(now, &fitter).filter(|_| self.placement.outclassed.has_lasted(now, CONFIRMATION))
+        if !is_outclassed {
+            self.placement.attempts = 0;
+        }
+        let wait = self.confirmation() * (1 << self.placement.attempts.min(DOUBLINGS_MAX));
+        self.best_of(now, &fitter).filter(|_| self.placement.outclassed.has_lasted(now, wait))
     }
 
     fn preferred_voter(&mut self, now: Instant, own: Grade) -> Option<NodeId> {
@@ -179,8 +187,9 @@ impl<H: Host> Driver<H> {
             return;
         };
         let target = transfer.target;
-        // Over a poor link, the rest of the log may take longer than the core waits.
-        if transfer.choice == Choice::ByFitness {
+        // Over a poor link, the rest of the log may take longer than the core waits. A target without those entries
+        // does not get this node's vote.
+        if transfer.choice == Choice::ByFitness && self.has_majority_without_this_node(now) {
             return self.node.force_transfer();
         }
         let commit_time = self.commit_time_of(now, target).unwrap_or_default();

@@ -48,11 +48,13 @@ impl<H: Host> Driver<H> {
     fn is_dispensable(&self, now: Instant) -> bool {
         let status = self.node.status();
         let voters = status.membership.voters();
-        // Members of older versions exchange no probes, so the node cannot learn more than this.
-        if self.formats.in_effect < FORMAT_WITH_SETTINGS {
+        let leader = status.leader.and_then(|leader| self.fitness_of(now, leader));
+        // Older versions send no probes, or none to learners, so the node cannot learn more than this.
+        if self.formats.in_effect < FORMAT_WITH_SETTINGS
+            || (leader.is_none() && status.membership.is_learner(status.id))
+        {
             return voters.iter().filter(|id| **id != status.id).count() > voters.len() / 2 && status.leader.is_some();
         }
-        let leader = status.leader.and_then(|leader| self.fitness_of(now, leader));
         let has_intact_copy = leader.is_some_and(|it| it.is_verified && it.condition() < Condition::Damaged);
         let goes_first = |id: &NodeId| *id < status.id && self.fitness_of(now, *id).is_some_and(|it| it.needs_repair);
         let works = |id: &&NodeId| {
@@ -61,6 +63,12 @@ impl<H: Host> Driver<H> {
         has_intact_copy
             && !status.membership.is_joint()
             && !voters.iter().any(goes_first)
-            && voters.iter().filter(works).count() > voters.len() / 2
+            && self.has_majority_without_this_node(now)
+    }
+
+    pub(super) fn has_majority_without_this_node(&self, now: Instant) -> bool {
+        let voters = self.node.status().membership.voters();
+        let others = voters.iter().filter_map(|id| self.fitness_of(now, *id));
+        others.filter(|it| it.counts && it.condition() < Condition::Stalled).count() > voters.len() / 2
     }
 }
