@@ -39,7 +39,7 @@ pub(super) fn read_fault(report: &Report) -> Option<Finding> {
 pub(super) fn warnings(report: &Report) -> Vec<Finding> {
     let mut found = Vec::new();
     if let Some(damage) = &report.damage {
-        let next = "do not restart it: it repairs itself once the other voters can spare it; if there are none, save the keys with raftkv-cli export; see \"A running node finds damage\" in docs/operations/troubleshooting.md";
+        let next = "do not stop it: it stops for a repair once the other voters can spare it; if there are none, save the keys with raftkv-cli export; see \"A running node finds damage\" in docs/operations/troubleshooting.md";
         found.push(finding(Kind::Damaged, format!("its state is damaged: {damage}"), next));
     } else if let Some(error) = &report.read_error {
         found.push(finding(Kind::Damaged, format!("it cannot read from its disk: {error}"), CHECK_DISK));

@@ -6,8 +6,8 @@
 
 use crate::config::Configuration;
 use crate::config::cluster_settings::RecordedSettings;
+use crate::metrics::findings::{Findings, is_corruption};
 use crate::node::blocking::blocking;
-use crate::node::disk::findings::{Findings, is_corruption};
 use crate::service::gate::Ticket;
 use backup::{Contents, Source};
 use bytes::Bytes;

@@ -4,6 +4,7 @@
 //! All other values are read at scrape time (`maintenance/diagnostics/metrics.rs`). Recording does not
 //! allocate, and takes no lock that another thread holds for long.
 
+pub(crate) mod findings;
 mod histogram;
 pub(crate) mod process;
 mod proposals;

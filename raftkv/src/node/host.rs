@@ -1,9 +1,9 @@
 //! The driver's host in a server: threads, sockets and files.
 
 use crate::clock::Freshness;
+use crate::metrics::findings::Findings;
 use crate::metrics::{Metrics, Proposals};
 use crate::node::audit::Audit;
-use crate::node::disk::findings::Findings;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
 use crate::node::observer::Observer;

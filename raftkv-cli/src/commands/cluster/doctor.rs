@@ -25,6 +25,8 @@ use std::time::{Duration, SystemTime};
 pub(crate) const TIMEOUT_MIN: Duration = Duration::from_secs(30);
 const LOOKUP_MS_MAX: u64 = 1_000;
 const CLOCK_OFFSET_MS_MAX: u64 = 2_000;
+/// The last column applies only to links between nodes.
+const COLUMNS: [&str; 6] = ["FROM", "TO", "ADDRESS", "RESULT", "ROUND TRIP", "IN USE"];
 
 /// Test the links from this machine to every node, and between all nodes
 ///
@@ -258,9 +260,12 @@ fn print(out: &mut dyn Write, links: &[Tested], format: Format) -> io::Result<()
     match format {
         Format::Json => links.iter().try_for_each(|link| writeln!(out, "{}", link.object())),
         Format::Plain => links.iter().try_for_each(|link| writeln!(out, "{}", link.row().join("\t"))),
+        Format::Table if links.iter().all(|it| it.link.in_use.is_none()) => {
+            write_table(out, table(&COLUMNS[..5]).add_rows(links.iter().map(Tested::row)))
+        }
         Format::Table => write_table(
             out,
-            table(&["FROM", "TO", "ADDRESS", "RESULT", "ROUND TRIP", "IN USE"])
+            table(&COLUMNS)
                 .add_rows(links.iter().map(|it| it.row().into_iter().chain([it.describe_use()]).collect::<Vec<_>>())),
         ),
     }

@@ -190,7 +190,7 @@ async fn serve(
         return Err(restart(again).into());
     }
     let is_repairable = failure.as_ref().is_some_and(|failure| server.remember(failure));
-    if is_repairable && matches!(failure, Some(NodeFailure::Displaced { .. } | NodeFailure::State(_))) {
+    if is_repairable && matches!(failure, Some(NodeFailure::Displaced { .. })) {
         tracing::warn!("this node is restarting to be repaired");
         return Err(restart(again).into());
     }

@@ -2,7 +2,6 @@
 
 pub(crate) mod data_directory;
 pub(crate) mod descriptors;
-pub(crate) mod findings;
 pub(crate) mod own_files;
 pub(crate) mod quarantine;
 pub(crate) mod state;

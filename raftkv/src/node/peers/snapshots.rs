@@ -5,8 +5,8 @@
 //! verification, and only then notifies the driver.
 
 use crate::metrics::Metrics;
+use crate::metrics::findings::Findings;
 use crate::node::blocking::blocking;
-use crate::node::disk::findings::Findings;
 use crate::node::inbox::Inbox;
 use parking_lot::Mutex;
 use raft::{FetchSnapshot, LogPosition, NodeId};

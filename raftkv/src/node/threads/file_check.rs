@@ -4,7 +4,7 @@
 use super::space::is_stopped;
 use crate::config::Configuration;
 use crate::metrics::Metrics;
-use crate::node::disk::findings::Findings;
+use crate::metrics::findings::Findings;
 use flume::Receiver;
 use replica::internal::shared_state::SharedState;
 use rustix::io::Errno;

@@ -3,7 +3,7 @@
 
 use super::space::is_stopped;
 use crate::metrics::Metrics;
-use crate::node::disk::findings::Findings;
+use crate::metrics::findings::Findings;
 use crate::node::inbox::Inbox;
 use flume::Receiver;
 use replica::internal::driver::Input;
@@ -21,8 +21,11 @@ const PAUSE_BETWEEN_PASSES: Duration = Duration::from_secs(600);
 const STEP_BYTES: usize = 16 << 20;
 /// After each step, the thread pauses for this many times as long as the step has taken.
 const PAUSE_FACTOR: u32 = 200;
-/// The pauses of one pass add up to at most this, so that damage is found within a day even on a slow disk.
-const PAUSES_MAX: Duration = Duration::from_secs(8 * 3600);
+/// A pass that has taken this long continues with shorter pauses, so that it ends within a day even on a slow disk.
+const OVERDUE_AFTER: Duration = Duration::from_secs(6 * 3600);
+const OVERDUE_PAUSE_FACTOR: u32 = 4;
+/// One stalled step must not postpone the rest of the pass.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
@@ -63,13 +66,10 @@ impl Scrubber {
                 self.metrics.vitals.scrub.during(|| self.shared.reader().engine().scrub(&mut position, STEP_BYTES));
             let is_repeated = std::mem::replace(&mut has_failed, step.is_err());
             match step {
-                Ok(_) if position.is_at_end() => {}
-                Ok(bytes) => {
-                    let total_bytes = self.shared.reader().statistics().map_or(0, |it| it.disk_bytes).max(bytes).max(1);
-                    self.pause(
-                        (PAUSE_FACTOR * step_began.elapsed())
-                            .min(PAUSES_MAX.mul_f64(bytes as f64 / total_bytes as f64)),
-                    )?;
+                Ok(()) if position.is_at_end() => {}
+                Ok(()) => {
+                    let factor = if began.elapsed() < OVERDUE_AFTER { PAUSE_FACTOR } else { OVERDUE_PAUSE_FACTOR };
+                    self.pause((factor * step_began.elapsed()).min(PAUSE_MAX))?;
                 }
                 // The first failure may come from reading the manifest while RocksDB was writing it.
                 Err(_) if !is_repeated => self.sleep(POLL_INTERVAL)?,
@@ -92,7 +92,7 @@ impl Scrubber {
                 self.driver.push(Input::LogDamaged);
                 break;
             }
-            self.pause((PAUSE_FACTOR * began.elapsed()).min(FIRST_DELAY))?;
+            self.pause((PAUSE_FACTOR * began.elapsed()).min(PAUSE_MAX))?;
         }
         Continue(())
     }

@@ -13,7 +13,7 @@
 //! report such a failure, but an idle node would keep running with a broken disk.
 
 use crate::metrics::Metrics;
-use crate::node::disk::findings::Findings;
+use crate::metrics::findings::Findings;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
 use flume::{Receiver, RecvTimeoutError};

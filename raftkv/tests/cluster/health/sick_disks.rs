@@ -62,6 +62,8 @@ async fn a_damaged_leader_hands_over_and_keeps_its_vote_until_the_others_can_spa
     serves(&cluster, intact).await;
 
     cluster.nodes[absent].start();
+    assert_eq!(cluster.nodes[damaged].wait().code(), Some(1));
+    cluster.nodes[damaged].start();
     cluster.nodes[damaged].logs("this node is repaired").await;
     recovers(&cluster).await;
     cluster.sh(&save_from(&cluster.nodes[damaged]));

@@ -57,9 +57,6 @@ impl<H: Host> Driver<H> {
         }
         let has_intact_copy = leader.is_some_and(|it| it.is_verified && it.condition() < Condition::Damaged);
         let goes_first = |id: &NodeId| *id < status.id && self.fitness_of(now, *id).is_some_and(|it| it.needs_repair);
-        let works = |id: &&NodeId| {
-            self.fitness_of(now, **id).is_some_and(|it| it.counts && it.condition() < Condition::Stalled)
-        };
         has_intact_copy
             && !status.membership.is_joint()
             && !voters.iter().any(goes_first)

@@ -8,7 +8,6 @@ use super::{Database, block_options, name};
 use crate::state::engine::{EngineError, Table};
 use crate::state::store::current_number;
 use crate::state::{RocksEngine, StoreError};
-use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use rocksdb::{ColumnFamilyDescriptor, DB, Options, ReadOptions};
 use rustix::fs::{Mode, OFlags};
 use std::fs;
@@ -37,16 +36,13 @@ impl ScrubPosition {
 
 #[doc(hidden)]
 impl RocksEngine {
-    /// Reads about `bytes_max` bytes of rows from the disk, and returns the size of their blocks.
-    pub fn scrub(&self, position: &mut ScrubPosition, bytes_max: usize) -> Result<u64, EngineError> {
+    /// Reads about `bytes_max` bytes of rows from the disk.
+    pub fn scrub(&self, position: &mut ScrubPosition, bytes_max: usize) -> Result<(), EngineError> {
         let database = self.database();
         let failed = |source| database.error("verify the files", source);
-        set_perf_stats(PerfStatsLevel::EnableCount);
-        let before = PerfContext::default().metric(PerfMetric::BlockReadByte);
         database.db.disable_file_deletions().map_err(failed)?;
         let read = database.open_again().and_then(|copy| read_rows(&copy, position, bytes_max));
-        read.and(database.db.enable_file_deletions()).map_err(failed)?;
-        Ok(PerfContext::default().metric(PerfMetric::BlockReadByte) - before)
+        read.and(database.db.enable_file_deletions()).map_err(failed)
     }
 
     /// Lists the tables in use, with their sizes.
@@ -133,7 +129,7 @@ mod tests {
         let mut position = ScrubPosition::default();
         let mut steps = 0;
         while !position.is_at_end() {
-            assert!(engine.scrub(&mut position, 100_000)? > 0);
+            engine.scrub(&mut position, 100_000)?;
             steps += 1;
         }
         Ok(steps)
