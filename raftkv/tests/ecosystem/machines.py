@@ -82,6 +82,8 @@ class Machine:
             *["sh", "-ec", f'{enter}exec systemd-nspawn "$@"', "sh", "--boot", "--console=pipe"],
             *[f"--directory={self.root}", f"--machine={self.name}"],
             f"--network-namespace-path={bed.network(self.address)}",
+            # As on a real machine. Otherwise, newer kernels hide /proc/self/net from the unit.
+            "--capability=CAP_NET_ADMIN",
             *["--register=no", "--keep-unit", "--link-journal=no", "--resolv-conf=off"],
             *[f"--bind-ro={it}:/usr/bin/{it.name}" for it in self.programs],
         )
