@@ -174,7 +174,7 @@ async fn a_restore_can_be_repeated_after_a_fault_at_any_step() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs strace: make test-all"]
 async fn old_backups_go_only_after_a_good_new_one() {
-    let mut cluster = Cluster::start(1).await;
+    let cluster = Cluster::start(1).await;
     let backup = format!("raftkv backup --dir out/n1 --to kept --recipient {} --keep", age_key(&cluster));
     cluster.sh("mkdir kept; touch kept/notes.txt; raftkv-cli auth enable --become-root");
     fill(&cluster, 1);
@@ -186,9 +186,9 @@ async fn old_backups_go_only_after_a_good_new_one() {
     cluster.sh(&format!("strace -o /dev/null -e inject=fsync:signal=KILL {backup} 1 || true"));
     cluster.says(&format!("strace -o /dev/null -e inject=fsync:error=ENOSPC {backup} 1"), 1, "none was removed");
     super::divergence::flip_bit_on_disk(&cluster.nodes[0]);
-    // The node may stop before its response is sent.
+    // The periodic comparison of states may meet the damage first, and stop the node.
     cluster.says(&format!("{backup} 1 && exit 2; [[ $? == [19] ]]"), 0, "error");
-    assert_eq!(cluster.nodes[0].wait().code(), Some(9));
+    cluster.nodes[0].logs("checksum mismatch").await;
     assert_eq!(cluster.sh(list), kept);
 
     cluster.says(&format!("raftkv-cli snapshot verify {third}"), 2, "--identity");

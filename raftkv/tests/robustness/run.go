@@ -6,7 +6,6 @@ import (
 	"errors"
 	"flag"
 	"os/exec"
-	"slices"
 	"sync/atomic"
 	"testing"
 	"time"

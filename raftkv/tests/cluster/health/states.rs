@@ -8,13 +8,8 @@ use serde_json::json;
 
 /// Drops the packets with which other members fetch snapshots from a node and forward
 /// writes to it. Only replication uses the peer port as its source.
-fn block_requests_to(node: &TestNode) -> [Fault; 2] {
-    let to = [node.machine()];
-    ["udp", "tcp"].map(|protocol| {
-        Fault::link(
-            &json!({"to": to, "protocol": protocol, "port": PEER_PORT, "except_from_port": PEER_PORT, "loss": 1}),
-        )
-    })
+fn block_requests_to(node: &TestNode) -> Fault {
+    Fault::link(&json!({"to": [node.machine()], "port": PEER_PORT, "except_from_port": PEER_PORT, "loss": 1}))
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -155,7 +155,9 @@ impl<H: Host> Driver<H> {
 
     fn fitter_voter(&mut self, now: Instant, own: Grade) -> Option<NodeId> {
         let is_fitter = |voter: NodeId| self.expected_grade(now, voter).is_some_and(|grade| grade < own);
-        let fitter: Vec<PeerProgress> = self.voters_that_keep_up().filter(|peer| is_fitter(peer.id)).collect();
+        let mut fitter: Vec<PeerProgress> = self.voters_that_keep_up().filter(|peer| is_fitter(peer.id)).collect();
+        let best = fitter.iter().filter_map(|peer| self.expected_grade(now, peer.id)).min();
+        fitter.retain(|peer| self.expected_grade(now, peer.id) == best);
         // The followers of a leader with poor links keep up only now and then.
         let is_outclassed = self.node.status().membership.voters().iter().any(|voter| is_fitter(*voter));
         self.placement.outclassed.observe(now, is_outclassed);
@@ -235,15 +237,10 @@ impl<H: Host> Driver<H> {
         peer.silent_for <= SILENCE_MAX.max(2 * self.node.timing().heartbeat_interval)
     }
 
-    /// Prefers the best grade, then the highest priority, then the fastest commits, and then the most complete log.
+    /// Prefers the highest priority, then the fastest commits, and then the most complete log.
     fn best_of(&self, now: Instant, voters: &[PeerProgress]) -> Option<NodeId> {
-        // A voter that has not reported yet may be as good as any other.
-        let best = voters.iter().filter_map(|peer| self.expected_grade(now, peer.id)).min();
-        let rank = |peer: &PeerProgress| {
-            (self.expected_grade(now, peer.id).or(best), Reverse(self.settings.priority(peer.id)))
-        };
-        let first = voters.iter().map(rank).min()?;
-        let preferred = || voters.iter().filter(|peer| rank(peer) == first);
+        let highest = voters.iter().map(|peer| self.settings.priority(peer.id)).max()?;
+        let preferred = || voters.iter().filter(|peer| self.settings.priority(peer.id) == highest);
         let commit_time = |peer: &PeerProgress| self.commit_time_of(now, peer.id).unwrap_or(Duration::MAX);
         let fastest = preferred().map(commit_time).min()?;
         let close = preferred().filter(|peer| commit_time(peer) - fastest <= COMMIT_TIME_NOISE.max(fastest / 4));
