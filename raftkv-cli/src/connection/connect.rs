@@ -5,7 +5,7 @@ use crate::connection::globals::Globals;
 use crate::connection::session::Settings;
 use crate::failure::{Code, Failure};
 use crate::quoting::quoted;
-use client::{BuildError, Builder, Client, CredentialPaths, Credentials};
+use client::{BuildError, Builder, Client, CredentialPaths, Credentials, Member};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -136,6 +136,17 @@ fn build_failure(error: &BuildError) -> Failure {
         | BuildError::NoTime
         | BuildError::Connections { .. } => Failure::usage(error.to_string()).with_next("raftkv-cli --help"),
     }
+}
+
+/// Lists the members for a command that concerns all of them. A node that has not joined yet knows no members,
+/// and the command would succeed without doing anything.
+pub(crate) async fn all_members(client: &Client) -> Result<Vec<Member>, Failure> {
+    let members = client.member_list().await?;
+    if members.is_empty() {
+        return Err(Failure::new(Code::Unavailable, "the node that responded has not joined its cluster yet")
+            .with_next("run this again when it has joined, or pass another node with --endpoints"));
+    }
+    Ok(members)
 }
 
 #[cfg(test)]

@@ -249,3 +249,15 @@ async fn a_host_name_that_only_the_member_knows_is_named() {
         cluster.says(&format!("echo '{hosts}' >hosts; {join}"), 1, cause);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_for_all_members_fail_at_a_node_that_knows_none() {
+    let mut cluster = Cluster::provision(3);
+    let node = &mut cluster.nodes[0];
+    node.set("cluster", "joining", true);
+    node.start();
+    node.logs("serving").await;
+    for command in ["log-level debug", "cert list"] {
+        cluster.says(&format!("raftkv-cli {command}"), 5, "has not joined");
+    }
+}

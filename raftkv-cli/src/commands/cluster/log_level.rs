@@ -41,7 +41,7 @@ pub(crate) async fn run(arguments: LogLevelArguments, globals: &Globals) -> Resu
     let client = connect::client(globals)?;
     let members = match &arguments.node {
         Some(node) => vec![find(&client, node, globals).await?],
-        None => client.member_list().await?,
+        None => connect::all_members(&client).await?,
     };
     let change = if arguments.reset {
         LogLevelChange { filter: Some(String::new()), duration_ms: 0 }

@@ -1,5 +1,6 @@
 //! `compact --purge`: has every member remove the compacted values from its files.
 
+use crate::connection::connect::all_members;
 use crate::failure::{Code, Failure, concise};
 use crate::output::{print_stderr, printable};
 use client::internal::admin::control;
@@ -67,7 +68,7 @@ pub(super) async fn run(client: &Client) -> Result<Vec<String>, Failure> {
 /// Only the member that a continuous backup has last asked keeps its log for that backup. If that member is
 /// down, the backup must reach another one before the purge discards their logs.
 async fn wait_for_backup(client: &Client) -> Result<(), Failure> {
-    let members = client.member_list().await?;
+    let members = all_members(client).await?;
     let of_member = async |member: &Member| {
         let report = client.operate::<Report>(&member.client_address, Kind::Report(Empty {}));
         tokio::time::timeout(REPORT_TIMEOUT, report).await.ok()?.ok()?.backed_up_through

@@ -136,7 +136,7 @@ async fn list(globals: &Globals) -> Result<(), Failure> {
     let (client, mut output) = (connect::client(globals)?, Output::escaping());
     let (format, mut outcome) = (output.format(globals), Ok(()));
     let mut rows = table(&["NODE", "CERTIFICATE", "ALGORITHM", "EXPIRES", "RENEWS ITSELF"]);
-    for member in client.member_list().await? {
+    for member in connect::all_members(&client).await? {
         let status =
             client.certificates_at(&member.client_address).await.inspect_err(|error| outcome = Err(error.clone()));
         for it in status.unwrap_or_default().certificates {

@@ -11,6 +11,7 @@ use super::destination::Notes;
 use super::scope::Scope;
 use super::users::Guards;
 use super::{Goal, Plan, source};
+use crate::connection::connect::all_members;
 use crate::etcd::Etcd;
 use crate::etcd::connection::is_denied;
 use crate::failure::Failure;
@@ -143,7 +144,7 @@ impl Preflight {
 
     async fn check_members(&mut self, client: &Client) -> Result<Vec<Node>, Failure> {
         let mut nodes = Vec::new();
-        for member in client.member_list().await? {
+        for member in all_members(client).await? {
             match client.settings_at(&member.client_address).await {
                 Ok(settings) if settings.format_max >= FORMAT => nodes.push(Node { member, settings }),
                 Ok(_) | Err(Error::Unsupported { .. }) => {
