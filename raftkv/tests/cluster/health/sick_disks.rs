@@ -24,8 +24,13 @@ fn save_from(node: &TestNode) -> String {
     format!("raftkv-cli snapshot save backup --endpoints {}", node.client_address())
 }
 
+/// Returns a shell expression for the largest table. RocksDB may replace the small tables at any moment.
+fn history_table(node: &TestNode) -> String {
+    format!("$(ls -S {}/state/db-*/*.sst | head -n 1)", node.data().display())
+}
+
 fn damage_history(cluster: &Cluster, node: &TestNode) {
-    let largest = format!("$(ls -S {}/state/db-*/*.sst | head -n 1)", node.data().display());
+    let largest = history_table(node);
     cluster.sh(&format!("printf rot | dd of={largest} bs=1 seek=350000 conv=notrunc"));
     cluster.says(&save_from(node), 9, "checksum");
 }
@@ -35,7 +40,8 @@ async fn the_only_voter_reports_its_files_while_its_keys_can_be_saved() {
     let mut cluster = Cluster::start(1).await;
     write_history(&mut cluster).await;
     let data = cluster.nodes[0].data();
-    cluster.sh(&format!("cd {}; mkdir ../gone; mv IDENTITY state/db-*/*.sst ../gone", data.display()));
+    let table = history_table(&cluster.nodes[0]);
+    cluster.sh(&format!("cd {}; mkdir ../gone; mv IDENTITY {table} ../gone", data.display()));
     names(&cluster, 0, "damaged", 0).await;
     names(&cluster, 0, "file_unusable", 0).await;
     cluster.sh("raftkv-cli export >keys; test -s keys");
