@@ -6,13 +6,14 @@
 
 use crate::config::Configuration;
 use crate::config::cluster_settings::RecordedSettings;
-use crate::metrics::findings::{Findings, is_corruption};
+use crate::metrics::findings::Findings;
 use crate::node::blocking::blocking;
 use crate::service::gate::Ticket;
 use backup::{Contents, Source};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use protocol::internal::formats::{date, unix_seconds};
+use replica::internal::exit::state_is_damaged;
 use replica::internal::gate::Refusal;
 use replica::internal::requests::check_complete;
 use std::collections::BTreeMap;
@@ -114,7 +115,7 @@ impl Downloads {
         let made = ticket.state().reader().engine().checkpoint(&checkpoint.folder).map_err(StateError::from);
         let summary = made.and_then(|()| Summary::of(&checkpoint.folder, true)).map_err(|cause| {
             let message = format!("the node cannot create a snapshot: {cause}");
-            if !is_corruption(&cause) {
+            if !state_is_damaged(&cause) {
                 return Refusal::new(ErrorCode::Internal, message);
             }
             self.findings.record(cause);

@@ -1,6 +1,7 @@
 //! What a running node has found wrong with its files (`docs/decisions/0041-scrubbing.md`).
 
 use parking_lot::{Mutex, MutexGuard};
+use replica::internal::exit::state_is_damaged;
 use replica::internal::failure::NodeFailure;
 use std::path::PathBuf;
 use std::time::Instant;
@@ -32,7 +33,7 @@ impl Findings {
 
     /// Records a failure to read the state.
     pub(crate) fn record(&self, error: StateError) {
-        if !is_corruption(&error) {
+        if !state_is_damaged(&error) {
             return self.record_read_error(error.to_string());
         }
         self.lock().corruption.get_or_insert_with(|| {
@@ -79,8 +80,4 @@ impl Found {
         let missing = self.missing.clone().map(|file| NodeFailure::Displaced { file });
         missing.or_else(|| self.corruption.clone().map(NodeFailure::State))
     }
-}
-
-pub(crate) fn is_corruption(error: &StateError) -> bool {
-    matches!(error, StateError::Corrupt(_)) || matches!(error, StateError::Engine(engine) if engine.is_corruption())
 }

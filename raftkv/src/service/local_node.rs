@@ -8,7 +8,7 @@ use super::sharing::limits::{LimitUse, SharedLimits};
 use super::sharing::load::LoadMeter;
 use super::sharing::memory::Memory;
 use crate::clock::Freshness;
-use crate::metrics::findings::{Findings, is_corruption};
+use crate::metrics::findings::Findings;
 use crate::node::access_log::AccessLog;
 use crate::node::applied::AppliedEntries;
 use crate::node::certificates::clients::ClientCertificates;
@@ -21,6 +21,7 @@ use crate::node::threads::watches::WatchHub;
 use protocol::internal::operations::Load;
 use protocol::internal::settings::Setting;
 use raft::{Changed, NodeId};
+use replica::internal::exit::state_is_damaged;
 use replica::internal::failure::NodeFailure;
 use replica::internal::members::Members;
 use replica::internal::shared_state::SharedState;
@@ -118,7 +119,7 @@ impl LocalNode {
             | ReadError::Engine(_) => return,
         };
         // Nobody can repair the only voter, so the writes that it would still accept could be lost.
-        if is_corruption(&error) && !self.members.have_other_voters() {
+        if state_is_damaged(&error) && !self.members.have_other_voters() {
             return self.failures.report(NodeFailure::State(error));
         }
         self.findings.record(error);

@@ -45,7 +45,9 @@ pub(crate) fn store_is_damaged(error: &StoreError) -> bool {
 }
 
 /// Whether the state machine failed because of what is on disk.
-pub(crate) fn state_is_damaged(error: &StateError) -> bool {
+#[doc(hidden)]
+#[must_use]
+pub fn state_is_damaged(error: &StateError) -> bool {
     match error {
         StateError::Engine(error) => error.is_corruption(),
         StateError::Corrupt(_) | StateError::DescriptionMissing { .. } | StateError::Empty => true,
