@@ -1,7 +1,7 @@
 //! Links that half work.
 
 use super::{names, recovers, replaces, serves};
-use crate::common::bed::{Bed, Fault};
+use crate::common::bed::{Bed, CLIENT, Fault, Machine};
 use serde_json::json;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -70,4 +70,20 @@ async fn the_node_that_reaches_both_ends_of_a_broken_link_leads_despite_prioriti
     names(&cluster, 2, "link_down", 0).await;
     serves(&cluster, 0).await;
     serves(&cluster, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs testbed: make test-all"]
+async fn a_node_joins_and_is_reached_through_a_relay_without_udp() {
+    let Some(bed) = Bed::enter() else { return };
+    let cluster = bed.start(1).await;
+    let _blocked = Fault::link(&json!({"from": [1], "to": [2], "both_ways": true, "protocol": "udp", "loss": 1}));
+    let token = cluster.sh("raftkv-cli member add n2 --token | cut -d ' ' -f 5");
+    let _node = cluster.spawn(&Machine(2).line(&format!("raftkv join --dir n2 --address 10.0.0.2 {token}")), "n2.log");
+    cluster.until("raftkv-cli member list | grep 'n2.*voter'").await;
+    cluster.sh(&Machine(2).line("raftkv check --dir n2 >said 2>&1 || true; grep 'allow the node to connect' said"));
+
+    cluster.until("raftkv-cli leader transfer n2").await;
+    let _hidden = Fault::link(&json!({"from": [CLIENT], "to": [2], "loss": 1}));
+    cluster.until("raftkv-cli put key value").await;
 }
