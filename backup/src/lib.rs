@@ -11,7 +11,6 @@ mod encryption;
 mod error;
 mod etcd_trailer;
 mod format;
-mod lineage;
 mod reader;
 mod source;
 
@@ -26,5 +25,4 @@ pub use source::Source;
 pub mod internal {
     pub use crate::changes::{SEALED_BYTES_MAX, seal, unseal};
     pub use crate::etcd_trailer::EtcdTrailer;
-    pub use crate::lineage::Lineage;
 }

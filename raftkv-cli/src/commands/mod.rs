@@ -6,7 +6,6 @@ pub(crate) mod arguments;
 pub(crate) mod cluster;
 pub(crate) mod coordination;
 pub(crate) mod global_options;
-mod hold;
 pub(crate) mod kv;
 pub(crate) mod local;
 mod overview;

@@ -10,13 +10,11 @@ use std::time::SystemTime;
 /// Returns the newest revision at a time, and prints which time and which revision that is.
 pub(crate) async fn revision_at(client: &Client, text: &str, level: Level) -> Result<u64, Failure> {
     let zone = Zone::local().map_err(Failure::usage)?;
-    let now_ms = unix_milliseconds(SystemTime::now());
-    let parsed = parse_moment(text, now_ms, Some(&zone));
+    let parsed = parse_moment(text, unix_milliseconds(SystemTime::now()), Some(&zone));
     let is_stale = matches!(level, Level::Stale { .. });
     // The clock of this machine may be behind, and "now" must include the write that was just made.
     let asked_ms = if text.trim().eq_ignore_ascii_case("now") { Some(u64::MAX) } else { parsed.clone().ok() };
-    let found =
-        client.times(TimesRequest { at_ms: asked_ms, revisions: Vec::new(), is_stale, now_ms: Some(now_ms) }).await;
+    let found = client.times(TimesRequest { at_ms: asked_ms, revisions: Vec::new(), is_stale }).await;
     // A whole second is easier to type, and must not be before the exact time.
     let oldest = |times: &Times| Some(zone.show(times.oldest_ms?.next_multiple_of(1000)));
     let with_oldest = |cause: String, oldest: Option<String>| match oldest {
@@ -33,10 +31,6 @@ pub(crate) async fn revision_at(client: &Client, text: &str, level: Level) -> Re
             failure
         }
     })?;
-    if times.first_candidate.is_some() {
-        let next = "name one of these revisions instead, which raftkv-cli history KEY helps to choose; raftkv-cli doctor compares the clocks";
-        return Err(Failure::new(Code::Unsafe, times.absence(at_ms, |time_ms| zone.show(time_ms))).with_next(next));
-    }
     let Some(revision) = times.revision else {
         let cause = with_oldest(times.absence(at_ms, |time_ms| zone.show(time_ms)), oldest(&times));
         return Err(Failure::new(Code::Other, cause).with_next(if times.is_compacted {
@@ -46,10 +40,5 @@ pub(crate) async fn revision_at(client: &Client, text: &str, level: Level) -> Re
         }));
     };
     print_stderr(&format!("{} is revision {revision}", zone.show(at_ms)));
-    if let Some(last) = times.last_candidate.filter(|last| *last > revision) {
-        print_stderr(&format!(
-            "warning: the writes up to revision {last} were within a moment of that time, and are left out"
-        ));
-    }
     Ok(revision)
 }

@@ -1,8 +1,6 @@
 //! Tests with real processes how mistakes are undone: times, rollbacks, continuous backups and purges.
 
-mod catalog;
 mod following;
-mod holds;
 mod purge;
 mod rollback;
 mod times;

@@ -20,8 +20,6 @@ use xxhash_rust::xxh3::xxh3_64;
 pub const REVISIONS_MAX: usize = 1000;
 /// A part of the log has about this size.
 const PART_BYTES: usize = 2 << 20;
-/// A sender's clock may differ by this much, which includes the time that its request has taken.
-const SENDER_TOLERANCE_MS: u64 = 10_000;
 /// The number and the length of the pauses in which a request waits for one commit, or for one write.
 const SHORT_WAIT: (u32, Duration) = (40, Duration::from_millis(25));
 
@@ -33,21 +31,16 @@ pub async fn times<H: ServiceHost + Runtime>(service: &Service<H>, request: Time
     if request.revisions.len() > REVISIONS_MAX {
         return Err(Refusal::new(ErrorCode::TooLarge, format!("ask for at most {REVISIONS_MAX} revisions at a time")));
     }
-    let skew_ms = request.now_ms.map_or(0, |now_ms| now_ms.abs_diff(service.host().wall_clock_ms()));
     if request.is_stale {
         service.readable(ReadLevel::Stale { age_max: None }, None).await?;
     } else {
         catch_up(service).await?;
     }
     read_state(service, move |reader| {
-        let timeline = reader.disputed_timeline(if skew_ms > SENDER_TOLERANCE_MS { skew_ms } else { 0 })?;
-        let found = request.at_ms.map(|time_ms| timeline.revision_at(time_ms)).transpose()?;
-        let uncertain = found.filter(|found| found.is_uncertain);
+        let timeline = reader.timeline()?;
         let (oldest, time_of) = (timeline.oldest()?, |revision: &u64| Ok(timeline.time_of(*revision)?.unwrap_or(0)));
         Ok(Times {
-            revision: found.and_then(|found| found.certain).filter(|_| uncertain.is_none()),
-            first_candidate: uncertain.map(|found| found.certain.unwrap_or(reader.compacted_revision().max(1))),
-            last_candidate: found.and_then(|found| found.possible),
+            revision: request.at_ms.map(|time_ms| timeline.revision_at(time_ms)).transpose()?.flatten(),
             times_ms: request.revisions.iter().map(time_of).collect::<Result<_, ReadError>>()?,
             oldest_ms: oldest.map(|oldest| oldest.time_ms),
             is_compacted: oldest.is_some_and(|oldest| oldest.is_compacted),
@@ -98,9 +91,9 @@ pub async fn log_part<H: ServiceHost + Runtime>(
             entries: dated,
             end: Some(end),
             complete_at_ms: (end.index == last.0).then_some(now_ms),
-            latest_ms: timeline.latest(),
+            latest_ms: timeline.latest()?,
             revision: reader.revision(),
-            ..LogPart::default()
+            cluster: String::new(),
         })
     })
     .await

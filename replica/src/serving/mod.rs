@@ -10,5 +10,4 @@ pub mod requests;
 pub mod runtime;
 pub mod service;
 pub mod shares;
-pub mod undo;
 pub mod watch;

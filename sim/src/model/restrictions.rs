@@ -60,8 +60,7 @@ impl Restrictions {
             Command::Put(_) | Command::GrantLease { .. } => of_growth,
             Command::Transaction { transaction, .. } if !super::transactions::puts(transaction).is_empty() => of_growth,
             Command::Transaction { .. } | Command::DeleteRange { .. } | Command::RevokeLease { .. } => of_changes,
-            Command::Compact { .. }
-            | Command::History(HistoryCommand::CompactOlder { .. } | HistoryCommand::CompactUnheld { .. }) => {
+            Command::Compact { .. } | Command::History(HistoryCommand::CompactOlder { .. }) => {
                 self.alarm(AlarmKind::Corrupt)
             }
             Command::RaiseFormat { .. }

@@ -23,7 +23,7 @@ pub(super) struct WhenArguments {
 
 /// The differences between two revisions, in key order.
 pub(super) struct Differences {
-    pub(super) range: Range,
+    range: Range,
     then: Side,
     now: Side,
 }
@@ -50,9 +50,9 @@ impl Differences {
     }
 
     /// Starts the same comparison again.
-    pub(super) async fn restart(&self, client: &Client) -> Result<Differences, Failure> {
+    pub(super) async fn restart(self, client: &Client) -> Result<Differences, Failure> {
         let (then, now) = self.revisions();
-        Differences::open(client, self.range.clone(), then, Some(now)).await
+        Differences::open(client, self.range, then, Some(now)).await
     }
 
     /// The earlier and the later revision.

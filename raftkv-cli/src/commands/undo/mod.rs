@@ -2,6 +2,5 @@
 
 pub(crate) mod diff;
 mod differences;
-mod preflight;
 pub(crate) mod rollback;
 mod steps;

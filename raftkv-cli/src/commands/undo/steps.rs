@@ -71,12 +71,17 @@ impl Steps {
         Steps { client: client.clone(), limits, running: JoinSet::new(), written: Written::default(), bar }
     }
 
-    /// With `shrinks_first`, the keys that free a part of a quota are restored before those that need it.
-    pub(super) async fn run(mut self, differences: &Differences, shrinks_first: bool) -> Result<Written, Failure> {
-        let is_first = |difference: &Difference| !shrinks_first || difference.growth().1 < 0;
-        let mut result = self.pass(differences, is_first).await;
-        if result.is_ok() && shrinks_first {
-            result = self.pass(differences, |difference| !is_first(difference)).await;
+    /// After a failure or Ctrl-C, waits for the transactions in progress, so that their keys are counted.
+    pub(super) async fn run(mut self, mut differences: Differences) -> Result<Written, Failure> {
+        let mut result = self.send_all(&mut differences).await;
+        while !self.running.is_empty() {
+            result = match (result, self.finish_one().await) {
+                // A rejected step must not hide that another step may have been applied.
+                (Err(first), Err(next)) if (first.code, next.code) == (Code::Unavailable, Code::OutcomeUnknown) => {
+                    Err(next)
+                }
+                (first, next) => first.and(next),
+            };
         }
         let Err(failure) = result else { return Ok(self.written) };
         let (then, _) = differences.revisions();
@@ -92,32 +97,13 @@ impl Steps {
         })
     }
 
-    /// After a failure or Ctrl-C, waits for the transactions in progress, so that their keys are counted.
-    async fn pass(&mut self, differences: &Differences, is_due: impl Fn(&Difference) -> bool) -> Result<(), Failure> {
-        let mut result = self.send_all(differences.restart(&self.client).await?, is_due).await;
-        while !self.running.is_empty() {
-            result = match (result, self.finish_one().await) {
-                // A rejected step must not hide that another step may have been applied.
-                (Err(first), Err(next)) if (first.code, next.code) == (Code::Unavailable, Code::OutcomeUnknown) => {
-                    Err(next)
-                }
-                (first, next) => first.and(next),
-            };
-        }
-        result
-    }
-
-    async fn send_all(
-        &mut self,
-        mut differences: Differences,
-        is_due: impl Fn(&Difference) -> bool,
-    ) -> Result<(), Failure> {
+    async fn send_all(&mut self, differences: &mut Differences) -> Result<(), Failure> {
         let (mut step, mut bytes) = (Vec::new(), 0);
         while let Some(difference) = differences.next().await? {
             if interrupt::is_interrupted() {
                 return Err(Failure::new(Code::Interrupted, "interrupted"));
             }
-            if difference.has_lease() || !is_due(&difference) {
+            if difference.has_lease() {
                 continue;
             }
             bytes += difference.transaction_bytes();
@@ -127,7 +113,7 @@ impl Steps {
             }
             step.push(difference.detached());
         }
-        if step.is_empty() { Ok(()) } else { self.send(step).await }
+        self.send(step).await
     }
 
     async fn send(&mut self, step: Vec<Difference>) -> Result<(), Failure> {

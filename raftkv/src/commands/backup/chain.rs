@@ -8,18 +8,16 @@ use super::destination::Destination;
 use super::names::BackupName;
 use anyhow::Context;
 use backup::ReadError;
-use backup::internal::{Lineage, SEALED_BYTES_MAX, seal, unseal};
+use backup::internal::{SEALED_BYTES_MAX, seal, unseal};
 use bytes::Bytes;
 use prost::Message;
-use protocol::internal::operations::{LogEntries, LogPlace};
-use raft::{Entry, LogIndex};
+use protocol::internal::operations::{LogEntries, LogEntry, LogPlace};
 use serde::{Deserialize, Serialize};
 use std::io::Read;
-use std::ops::RangeInclusive;
 use std::path::Path;
 
 /// How far a chain reaches. Times are milliseconds since 1970.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::commands) struct Head {
     /// The full backup has no write after this time.
     pub(in crate::commands) from_ms: u64,
@@ -37,11 +35,6 @@ pub(in crate::commands) struct Head {
     pub(in crate::commands) revision: u64,
     /// A hash of the keys to which the files are encrypted.
     pub(super) recipients: u64,
-    #[serde(default)]
-    pub(super) lineage: Lineage,
-    /// By how much the clock of the backup process has last differed from the node's, or zero if they have agreed.
-    #[serde(default)]
-    pub(super) skew_ms: u64,
 }
 
 impl Head {
@@ -64,17 +57,11 @@ impl Head {
 
 pub(in crate::commands) fn read_changes(
     destination: &Destination,
-    backup: &BackupName,
-    indexes: &RangeInclusive<u64>,
+    name: &str,
     identity: Option<&Path>,
-) -> Result<Vec<Entry>, ReadError> {
-    let body = Bytes::from(read_sealed(destination, &backup.changes(indexes), identity)?);
-    let entries = LogEntries::decode(body).map_err(|_| ReadError::Newer)?.entries;
-    entries
-        .into_iter()
-        .zip(indexes.clone())
-        .map(|(entry, index)| entry.into_entry(LogIndex(index)).ok_or(ReadError::Newer))
-        .collect()
+) -> Result<Vec<LogEntry>, ReadError> {
+    let body = Bytes::from(read_sealed(destination, name, identity)?);
+    Ok(LogEntries::decode(body).map_err(|_| ReadError::Newer)?.entries)
 }
 
 fn read_sealed(destination: &Destination, name: &str, identity: Option<&Path>) -> Result<Vec<u8>, ReadError> {

@@ -7,7 +7,6 @@ pub(crate) mod history;
 pub(crate) mod layout;
 pub(crate) mod lease;
 pub(crate) mod meta;
-pub(crate) mod past;
 pub(crate) mod restrictions;
 pub(crate) mod session;
 pub(crate) mod stored_response;

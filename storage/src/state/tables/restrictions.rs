@@ -14,7 +14,6 @@
 use super::cut_over::{CUT_OVER, CutOver, CutOverStage};
 use super::layout::LayoutError;
 use super::meta::{self, take_u64};
-use super::past::{PAST, Past};
 use crate::payload::HistoryCommand;
 use crate::payload::{Alarm, AlarmKind, Command};
 use crate::state::engine::{Cursor, Engine, Snapshot, Table};
@@ -45,8 +44,6 @@ pub struct Restrictions {
     pub notes: Arc<BTreeMap<Vec<u8>, Bytes>>,
     /// The time of each revocation of client certificates, by subject.
     pub revocations: BTreeMap<Vec<u8>, u64>,
-    /// The holds, which restrict compaction, and the revisions that restores have abandoned.
-    pub past: Past,
 }
 
 /// Why commands are refused.
@@ -109,7 +106,6 @@ impl Restrictions {
             cut_over: cut_over.transpose().map_err(corrupt(CUT_OVER))?.unwrap_or_default(),
             copied_changes: copied_changes.transpose()?.unwrap_or(0),
             notes: Arc::new(load_rows(engine, NOTE, |row| Ok(Bytes::copy_from_slice(row)))?),
-            past: Past::decode(engine.load(Table::Meta, PAST)?)?,
             revocations: load_rows(engine, REVOKED, |mut row| take_u64(&mut row))?,
         })
     }
@@ -172,8 +168,7 @@ impl Restrictions {
             Command::Transaction { .. } | Command::DeleteRange { .. } | Command::RevokeLease { .. } => {
                 self.is_frozen().then_some(strictest)
             }
-            Command::Compact { .. }
-            | Command::History(HistoryCommand::CompactOlder { .. } | HistoryCommand::CompactUnheld { .. }) => {
+            Command::Compact { .. } | Command::History(HistoryCommand::CompactOlder { .. }) => {
                 self.has_alarm(AlarmKind::Corrupt).then_some(Restriction::Alarm(AlarmKind::Corrupt))
             }
             Command::RaiseFormat { .. }
@@ -189,13 +184,6 @@ impl Restrictions {
             | Command::ReplaceSettings(_)
             | Command::History(_) => None,
         }
-    }
-
-    /// The last revision that etcd has written. Before format 8, only a cut-over has recorded it exactly.
-    pub(crate) fn migrated_through(&self) -> u64 {
-        let at_least = self.migration.as_ref().map_or(0, |migration| migration.copied_revision.max(2));
-        let recorded = self.past.migrated_through.max(self.cut_over.revision);
-        if recorded > 0 { recorded } else { at_least }
     }
 
     pub(crate) fn copied_revision(&self) -> u64 {

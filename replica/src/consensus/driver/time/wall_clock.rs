@@ -8,7 +8,7 @@ use crate::consensus::driver::{Driver, Host};
 use raft::{Instant, NodeId, Term};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use storage::internal::{Command, FORMAT_WITH_HOLDS, FORMAT_WITH_TIMES, HistoryCommand};
+use storage::internal::{Command, FORMAT_WITH_TIMES, HistoryCommand};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Two clocks agree if they differ by at most this much. A reading of another voter is no more exact.
@@ -31,7 +31,6 @@ struct Recorded {
     term: Term,
     offset_ms: i64,
     is_confirmed: bool,
-    is_disputed: bool,
 }
 
 impl WallClocks {
@@ -84,12 +83,11 @@ impl<H: Host> Driver<H> {
             it.term == term && it.offset_ms.abs_diff(offset_ms) <= tolerance_ms && (it.is_confirmed || !is_confirmed)
         };
         if self.wall_clocks.recorded.is_some_and(is_current) {
-            return self.dispute_clock(now, own);
+            return;
         }
         if self.propose_internal(now, &Command::History(HistoryCommand::SetClock { offset_ms, is_confirmed })).is_some()
         {
-            self.wall_clocks.recorded = Some(Recorded { term, offset_ms, is_confirmed, is_disputed: false });
-            self.dispute_clock(now, own);
+            self.wall_clocks.recorded = Some(Recorded { term, offset_ms, is_confirmed });
             if chosen != own {
                 let ahead_ms = own.saturating_sub(chosen);
                 tracing::warn!(
@@ -97,19 +95,6 @@ impl<H: Host> Driver<H> {
                     "this node's clock differs from the clocks of a majority, which date the revisions instead"
                 );
             }
-        }
-    }
-
-    /// Without a majority, nobody can tell which of two clocks is wrong, and readers must know that.
-    fn dispute_clock(&mut self, now: Instant, own: i64) {
-        let Some(recorded) = self.wall_clocks.recorded.filter(|it| !it.is_confirmed && !it.is_disputed) else { return };
-        let by_ms = self.wall_clocks.peers.values().map(|other| other.abs_diff(own)).max().unwrap_or(0);
-        if by_ms > AGREEMENT_MS
-            && self.formats.in_effect >= FORMAT_WITH_HOLDS
-            && self.propose_internal(now, &Command::History(HistoryCommand::DisputeClock { by_ms })).is_some()
-        {
-            self.wall_clocks.recorded = Some(Recorded { is_disputed: true, ..recorded });
-            tracing::warn!(by_ms, "the clocks of the voters disagree, so the times of new revisions are uncertain");
         }
     }
 }
