@@ -1,5 +1,7 @@
 //! Disks that half work, and files that are damaged while a node runs.
 
+use std::time::Duration;
+
 use super::{names, random_value, recovers, replaces, serves};
 use crate::common::bed::Bed;
 use crate::common::https::request;
@@ -106,4 +108,25 @@ async fn a_node_whose_reads_hang_sends_its_clients_elsewhere() {
 async fn a_node_whose_reads_fail_sends_its_clients_elsewhere() {
     // The node stops if it cannot apply an entry, so its other threads can still read.
     a_leader_recovers_from(json!({"call": "read", "path": "sst$", "thread": "files|scrub", "errno": 5})).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs testbed: make test-all"]
+async fn a_node_warns_of_few_inodes_and_gets_rid_of_a_damaged_log() {
+    let Some(bed) = Bed::enter() else { return };
+    let mut cluster = bed.start(1).await;
+    cluster.sh("raftkv-cli put key value");
+    let disk = cluster.nodes[0].machine().disk();
+    cluster.sh(&format!("cd {disk}; mount -o remount,nr_inodes=2000 {disk}; mkdir other; touch other/{{1..1800}}"));
+    names(&cluster, 0, "inodes_low", 0).await;
+
+    cluster.sh(&format!(
+        "cd {disk}; rm -r other; printf rot | dd of=$(ls wal/*.wal | head -n 1) bs=1 seek=4150 conv=notrunc"
+    ));
+    // The first scrub begins after a minute, which is longer than the usual deadline.
+    tokio::time::sleep(Duration::from_secs(45)).await;
+    cluster.nodes[0].logs("no longer part").await;
+    cluster.nodes[0].kill();
+    cluster.start_all().await;
+    assert_eq!(cluster.sh("raftkv-cli get key"), "value");
 }
