@@ -1,6 +1,7 @@
 package robustness
 
 import (
+	"bytes"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -73,8 +74,8 @@ func (m *member) measure() usage {
 	}
 	_ = filepath.WalkDir(m.node.Dir, func(path string, entry os.DirEntry, _ error) error {
 		if isData(path) {
-			// The large files grow with the history.
-			if info, err := entry.Info(); err == nil && (info.Size() < 256<<10 || filepath.Ext(path) == ".wal") {
+			// The large files grow with the history, and so do the files of changes.
+			if info, err := entry.Info(); err == nil && (info.Size() < 256<<10 && !hasChanges(path) || filepath.Ext(path) == ".wal") {
 				used["small tables and segments"]++
 			}
 		} else {
@@ -83,6 +84,13 @@ func (m *member) measure() usage {
 		return nil
 	})
 	return used
+}
+
+// hasChanges looks for the name of the column family in the properties of a table. Each flush adds two files of
+// changes. They overlap no other file, so RocksDB leaves them as they are until their revisions are compacted.
+func hasChanges(table string) bool {
+	contents, _ := os.ReadFile(table)
+	return bytes.Contains(contents, []byte("namechanges"))
 }
 
 // checkCreep waits until each node is back near the highest use in the first third of the run.

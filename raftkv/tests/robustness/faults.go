@@ -24,6 +24,8 @@ type fault struct {
 	needsBackup          bool
 	// The last release does not cope with the fault.
 	needsUpgrade bool
+	// A RocksDB compaction may end the fault, because it can still read the files that are open.
+	mayHeal bool
 }
 
 type (
@@ -83,7 +85,7 @@ var faults = []fault{
 	{name: "full volume", inject: thenRestart(onMachine(bed.Fault{Fill: &bed.Fill{}})), mayExit: true, stopsWrites: true},
 	{name: "damaged table", inject: onFiles(bed.Fault{Damage: tables}), mayExit: true, isSilent: true, needsUpgrade: true},
 	{name: "damaged log", inject: onFiles(bed.Fault{Damage: "wal/*.wal"}), mayExit: true, isSilent: true},
-	{name: "deleted tables", inject: onFiles(bed.Fault{Delete: tables}), mayExit: true, needsUpgrade: true},
+	{name: "deleted tables", inject: onFiles(bed.Fault{Delete: tables}), mayExit: true, mayHeal: true, needsUpgrade: true},
 	{name: "lost backup file", inject: loseBackupFile, scope: ofNobody, isSilent: true, needsBackup: true},
 
 	{name: "fleet of writers", inject: startFleet, scope: ofNobody, isSilent: true},

@@ -141,10 +141,20 @@ func (r *run) checkNamed(f fault, victims []*member, began time.Time) {
 		return nil
 	}
 	for _, victim := range victims {
-		if err := retry(time.Until(deadline), func() error { return isNamed(victim) }); err != nil {
+		err := retry(time.Until(deadline), func() error { return isNamed(victim) })
+		if err != nil && !(f.mayHeal && r.restartsIntact(victim)) {
 			r.violate(faultUnnamed, "%v after the %s of %v, %v", r.limits.named, f.name, victim, err)
 		}
 	}
+}
+
+// restartsIntact reports whether a node has all the files that a start needs.
+func (r *run) restartsIntact(m *member) bool {
+	r.note("  a restart of %v shows whether the fault has healed", m)
+	r.crash(m)
+	r.start(m)
+	started := time.Now()
+	return retry(r.limits.named, func() error { return r.verdicts.areOK([]*member{m}, started) }) == nil && !m.hasStartedRepair()
 }
 
 // checkCalm waits until all members and `raftkv-cli health` agree that nothing is wrong.

@@ -62,8 +62,13 @@ impl FileCheck {
     fn check_state(&self, engine: &RocksEngine) -> Result<(), EngineError> {
         let missing = engine.find_missing_file()?;
         let before = std::mem::replace(&mut self.findings.lock().missing, missing.clone());
-        if let Some(file) = missing.filter(|_| before.is_none()) {
-            tracing::error!(file = %file.display(), "a file of the state is missing or incomplete, so the next start would fail");
+        match (before, missing) {
+            (None, Some(file)) => {
+                tracing::error!(file = %file.display(), "a file of the state is missing or incomplete, so the next start would fail");
+            }
+            // A RocksDB compaction can rewrite a deleted file that is still open.
+            (Some(_), None) => tracing::info!("the state has all the files that it needs again"),
+            (None, None) | (Some(_), Some(_)) => {}
         }
         // Requests may not touch a failing disk for a long time, because the data that they use is cached.
         let tables = engine.table_files()?;
