@@ -56,6 +56,7 @@ pub const SOMETIMES: &[&str] = &[
     "sickness: reads failed",
     "sickness: lossy links",
     "sickness: one broken link",
+    "sickness: a broken link after a slow leader",
     "sickness: two damaged states",
     "sickness: all nodes stopped applying",
     "sickness: all links were narrow",

@@ -188,6 +188,10 @@ impl Host for ThreadHost {
         self.snapshots.fetch(fetch);
     }
 
+    fn abandon_snapshot(&mut self) {
+        self.snapshots.abandon.notify_one();
+    }
+
     fn install_snapshot(&mut self, install: InstallSnapshot) {
         // The state is installed durably before the log is reset. After a crash between the two
         // steps, the next start completes the installation.

@@ -72,6 +72,7 @@ pub(super) fn driver_host(
         snapshots: SnapshotFetcher {
             runtime: tokio::runtime::Handle::current(),
             client: snapshot_client(config, handles.credentials()),
+            abandon: Arc::default(),
             links: links.clone(),
             store: recovered.store.clone(),
             cluster: config.cluster.id.clone(),

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use storage::state::StateStore;
+use tokio::sync::Notify;
 use transport::{OpenSnapshot, SnapshotSource, describe_directory};
 use transport::{PeerLinks, SnapshotClient};
 
@@ -126,6 +127,8 @@ pub(crate) struct SnapshotFetcher {
     pub(crate) runtime: tokio::runtime::Handle,
     /// Requests snapshots from other nodes.
     pub(crate) client: SnapshotClient,
+    /// Ends the latest fetch.
+    pub(crate) abandon: Arc<Notify>,
     /// Provides the peers' addresses, including addresses that are known only because a peer has
     /// announced them.
     pub(crate) links: Arc<PeerLinks>,
@@ -141,14 +144,16 @@ pub(crate) struct SnapshotFetcher {
 
 impl SnapshotFetcher {
     /// Starts fetching a snapshot, and reports the outcome to the driver.
-    pub(crate) fn fetch(&self, fetch: FetchSnapshot) {
+    pub(crate) fn fetch(&mut self, fetch: FetchSnapshot) {
+        self.abandon = Arc::default();
+        let abandon = self.abandon.clone();
         let (client, store, inbox, cluster) =
             (self.client.clone(), self.store.clone(), self.inbox.clone(), self.cluster.clone());
         let (address, metrics) = (self.links.address_of(fetch.from), self.metrics.clone());
         self.runtime.spawn(async move {
             metrics.vitals.begin_snapshot();
             let received = match address {
-                Some(address) => receive(&client, &store, cluster, fetch, &address, &metrics).await,
+                Some(address) => receive(&client, &store, cluster, fetch, &address, &metrics, &abandon).await,
                 None => Err(anyhow::anyhow!("node {} is not a member and is not connected", fetch.from)),
             };
             metrics.vitals.end_snapshot(received.as_ref().err().map(|error| format!("{error:#}")));
@@ -173,6 +178,7 @@ async fn receive(
     fetch: FetchSnapshot,
     address: &str,
     metrics: &Metrics,
+    abandon: &Notify,
 ) -> anyhow::Result<Input> {
     let incoming = store.clone();
     let directory = tokio::task::spawn_blocking(move || {
@@ -184,7 +190,7 @@ async fn receive(
     })
     .await??;
     let fetched = tokio::select! {
-        fetched = client.fetch(fetch.from, address, fetch.at_least, &directory) => fetched?,
+        fetched = client.fetch_until(fetch.from, address, fetch.at_least, &directory, abandon.notified()) => fetched?,
         never = report_arrival(&directory, metrics) => match never {},
     };
     metrics.vitals.receive_snapshot();

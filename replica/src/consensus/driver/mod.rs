@@ -75,6 +75,7 @@ use membership::fitness::OwnFitness;
 use membership::placement::Placement;
 use membership::probes::Probes;
 use membership::repair_turn::RepairTurn;
+use membership::snapshot_sender::SnapshotSender;
 use raft::{Actions, Changed, DropReason, Event, Instant, LogIndex, LogRange, Node, Role};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -155,6 +156,7 @@ pub struct Driver<H> {
     probes: Probes,
     fitness: OwnFitness,
     repair_turn: RepairTurn,
+    snapshot_sender: Option<SnapshotSender>,
     placement: Placement,
     /// Set until the membership in effect is known to be committed.
     membership_open: bool,
@@ -225,6 +227,7 @@ impl<H: Host> Driver<H> {
             probes: Probes::default(),
             fitness: OwnFitness::default(),
             repair_turn: RepairTurn::default(),
+            snapshot_sender: None,
             placement: Placement::default(),
             membership_open: false,
             loss_noticed_at: None,
@@ -282,9 +285,13 @@ impl<H: Host> Driver<H> {
             Input::Loaded { peer, entries } => self.step(now, Event::Loaded { peer, entries }),
             Input::SnapshotSent { peer, position } => self.step(now, Event::SnapshotSent { peer, position }),
             Input::SnapshotFetched { position, membership } => {
+                self.snapshot_sender = None;
                 self.step(now, Event::SnapshotFetched { position, membership });
             }
-            Input::SnapshotFailed => self.step(now, Event::SnapshotFailed),
+            Input::SnapshotFailed => {
+                self.snapshot_sender = None;
+                self.step(now, Event::SnapshotFailed);
+            }
             Input::SnapshotInstalled { position, log_bytes } => self.on_installed(now, position, log_bytes),
             Input::Compacted { position, log_bytes } => {
                 self.compacting = false;
@@ -371,6 +378,7 @@ impl<H: Host> Driver<H> {
             self.compact_log(now);
             self.compare_fitness(now);
             self.follow_repair_turn(now);
+            self.check_snapshot_sender(now);
             self.send_probes(now);
             self.place_leader(now);
             self.ranks.decay(now);
@@ -472,6 +480,7 @@ impl<H: Host> Driver<H> {
             self.host.load(load);
         }
         if let Some(fetch) = actions.fetch_snapshot.take() {
+            self.snapshot_sender = Some(SnapshotSender::new(fetch.from));
             self.host.fetch_snapshot(fetch);
         }
         if let Some(install) = actions.install_snapshot.take() {

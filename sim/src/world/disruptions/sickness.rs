@@ -30,6 +30,8 @@ enum Kind {
     /// Only the victim's peers notice that their packets are lost.
     LossyLinks,
     BrokenLink,
+    /// The victim has a slow flush until it has a successor. Then a link of the successor breaks.
+    SlowThenBroken,
     /// The victim and the partner have damaged states.
     Rot,
     /// A large delete keeps all nodes busy.
@@ -38,12 +40,13 @@ enum Kind {
     AllLinksNarrow,
 }
 
-const KINDS: [(Kind, &str); 8] = [
+const KINDS: [(Kind, &str); 9] = [
     (Kind::StalledApply, "sickness: a leader stopped applying"),
     (Kind::SlowFlush, "sickness: a slow flush"),
     (Kind::ReadErrors, "sickness: reads failed"),
     (Kind::LossyLinks, "sickness: lossy links"),
     (Kind::BrokenLink, "sickness: one broken link"),
+    (Kind::SlowThenBroken, "sickness: a broken link after a slow leader"),
     (Kind::Rot, "sickness: two damaged states"),
     (Kind::AllStalled, "sickness: all nodes stopped applying"),
     (Kind::AllLinksNarrow, "sickness: all links were narrow"),
@@ -86,6 +89,7 @@ impl World {
             self.episode = self.may_fall_sick().then(|| self.begin_episode());
             return self.episode.is_none();
         };
+        self.break_link_of_successor(&mut episode);
         self.keep_writing(&mut episode);
         self.check_episode(&episode);
         let is_over = now >= episode.began + DURATION && episode.rotten.is_empty();
@@ -108,7 +112,12 @@ impl World {
                 self.nodes.iter_mut().for_each(|node| node.state_stalled_until = now + RECOVERY_MAX * 4 / 5)
             }
             Kind::BrokenLink => self.network.cut(&[(victim, partner), (partner, victim)]),
-            Kind::SlowFlush | Kind::ReadErrors | Kind::LossyLinks | Kind::Rot | Kind::AllLinksNarrow => {}
+            Kind::SlowThenBroken
+            | Kind::SlowFlush
+            | Kind::ReadErrors
+            | Kind::LossyLinks
+            | Kind::Rot
+            | Kind::AllLinksNarrow => {}
         }
         let rotten = if kind == Kind::Rot { vec![victim, partner] } else { Vec::new() };
         Episode {
@@ -123,6 +132,19 @@ impl World {
             written_at: now,
             results: Outbox::default(),
         }
+    }
+
+    fn break_link_of_successor(&mut self, episode: &mut Episode) {
+        let now = self.schedule.now();
+        let is_due = episode.kind == Kind::SlowThenBroken && now > episode.began + RECOVERY_MAX;
+        let Some(successor) = self.leader().filter(|leader| is_due && *leader != episode.victim) else { return };
+        let mut voters = self.checks.membership().voters().iter().map(|id| index_of(*id));
+        episode.partner = voters.find(|it| ![successor, episode.victim].contains(it)).expect("there are three voters");
+        episode.victim = successor;
+        episode.kind = Kind::BrokenLink;
+        episode.began = now;
+        episode.term = self.term_of_leader().expect("there is a leader");
+        self.network.cut(&[(successor, episode.partner), (episode.partner, successor)]);
     }
 
     /// The clients have finished, so the operator writes. A change of a setting is acknowledged once it is applied.
@@ -157,6 +179,7 @@ impl World {
             | Kind::SlowFlush
             | Kind::ReadErrors
             | Kind::LossyLinks
+            | Kind::SlowThenBroken
             | Kind::BrokenLink
             | Kind::Rot => 1,
         };
@@ -217,7 +240,11 @@ impl World {
         let needs_repair = episode.rotten.contains(&node);
         let scrub = episode.scrub.filter(|(scrubbed, _)| *scrubbed == node && !needs_repair);
         Symptoms {
-            flush_wait: if suffers(Kind::SlowFlush, node) { DURATION } else { Duration::ZERO },
+            flush_wait: if suffers(Kind::SlowFlush, node) || suffers(Kind::SlowThenBroken, node) {
+                DURATION
+            } else {
+                Duration::ZERO
+            },
             has_read_errors: suffers(Kind::ReadErrors, node),
             needs_repair,
             // The factor allows for the drift of the node's clock.

@@ -30,6 +30,7 @@ pub(crate) enum HostRequest {
     Load(Load),
     Serve(Vec<ReadWaiter>),
     FetchSnapshot(FetchSnapshot),
+    AbandonSnapshot,
     InstallSnapshot(InstallSnapshot),
     Compact(LogPosition),
     Purge(PurgeStep),
@@ -126,6 +127,10 @@ impl Host for SimHost {
 
     fn fetch_snapshot(&mut self, fetch: FetchSnapshot) {
         self.request(HostRequest::FetchSnapshot(fetch));
+    }
+
+    fn abandon_snapshot(&mut self) {
+        self.request(HostRequest::AbandonSnapshot);
     }
 
     fn install_snapshot(&mut self, install: InstallSnapshot) {

@@ -146,6 +146,7 @@ impl World {
                 self.later_at_its_speed(node, delay, InProcess::Flush);
             }
             HostRequest::FetchSnapshot(fetch) => self.fetch_snapshot(node, fetch),
+            HostRequest::AbandonSnapshot => self.abandon_snapshot(node),
             HostRequest::LeaseRead => self.counters.count("lease: a renewal was considered for an early response"),
             HostRequest::Measured(measurements) => self.measured(node, measurements),
             HostRequest::Changed(changed) => self.changed(node, changed),

@@ -239,6 +239,13 @@ impl World {
         }
     }
 
+    pub(crate) fn abandon_snapshot(&mut self, node: usize) {
+        if let Some(fetch) = self.nodes[node].process.as_ref().and_then(|process| process.fetching) {
+            self.counters.count("snapshot: a former leader's transfer was abandoned");
+            self.snapshot_failed(node, fetch);
+        }
+    }
+
     /// Whether a node still waits for this fetch. Ends the wait.
     fn takes_fetch(&mut self, node: usize, fetch: u64) -> bool {
         let process = self.nodes[node].process.as_mut();
@@ -285,7 +292,11 @@ impl World {
         if fails {
             self.counters.count("snapshot: transfer interrupted");
         }
-        if fails || gone || self.network.is_cut(from, node) {
+        // The receiver does not learn of a cut link, so the transfer hangs.
+        if self.network.is_cut(from, node) {
+            return;
+        }
+        if fails || gone {
             self.counters.count("snapshot: transfer failed partway");
             return self.snapshot_failed(node, fetch);
         }

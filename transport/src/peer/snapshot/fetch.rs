@@ -178,6 +178,20 @@ impl SnapshotClient {
         at_least: LogPosition,
         directory: &Path,
     ) -> Result<FetchedSnapshot, FetchError> {
+        self.fetch_until(peer, address, at_least, directory, std::future::pending()).await
+    }
+
+    /// Like [`SnapshotClient::fetch`], but fails once `abandoned` is ready. Unlike dropping the future, this leaves no
+    /// write to `directory` in progress.
+    #[doc(hidden)]
+    pub async fn fetch_until(
+        &self,
+        peer: NodeId,
+        address: &str,
+        at_least: LogPosition,
+        directory: &Path,
+        abandoned: impl Future<Output = ()>,
+    ) -> Result<FetchedSnapshot, FetchError> {
         let (path, connection) = self.connect(peer, address).await?;
         let mut transfer = Transfer {
             config: &self.config,
@@ -188,7 +202,15 @@ impl SnapshotClient {
             resumed: 0,
             received: 0,
         };
-        let outcome = transfer.run(at_least).await;
+        let close = async {
+            abandoned.await;
+            connection.close(0u32.into(), b"abandoned");
+            std::future::pending().await
+        };
+        let outcome = tokio::select! {
+            outcome = transfer.run(at_least) => outcome,
+            never = close => never,
+        };
         connection.close(0u32.into(), b"done");
         drop(connection);
         // Waits briefly for the close to be sent, so that the other node releases its files at

@@ -25,6 +25,8 @@ pub trait Host {
     fn serve(&mut self, reads: Vec<ReadWaiter>);
     /// Fetches a snapshot; report with [`Input::SnapshotFetched`] or [`Input::SnapshotFailed`].
     fn fetch_snapshot(&mut self, fetch: raft::FetchSnapshot);
+    /// Makes the current fetch fail, unless it is already complete. Its outcome is reported as usual.
+    fn abandon_snapshot(&mut self) {}
     /// Switches to the fetched snapshot after all jobs under way, then resets the log; report with
     /// [`Input::SnapshotInstalled`].
     fn install_snapshot(&mut self, install: raft::InstallSnapshot);

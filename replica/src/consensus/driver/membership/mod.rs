@@ -21,6 +21,7 @@ pub(super) mod fitness;
 pub(super) mod placement;
 pub(super) mod probes;
 pub(super) mod repair_turn;
+pub(super) mod snapshot_sender;
 
 use super::{Driver, Host, ORPHAN_TIMEOUT};
 use crate::cluster::address::{check_new_address, is_new_node_name};

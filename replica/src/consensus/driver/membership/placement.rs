@@ -5,7 +5,8 @@
 //! *fit* for a while: it has kept up with the log, reaches a majority, and can lead (`probes.rs`).
 //!
 //! The load of leading can itself cause a bad grade, for example if all links are narrow. A former leader
-//! therefore keeps its bad grade until a successor has shown that it does better.
+//! therefore keeps its bad grade until a successor has shown that it does better. If the successor reaches fewer
+//! members, the former leader gets one more chance at once, because the clients of those members are stranded.
 //!
 //! A voter that keeps losing leadership, or fails to take over, would make leadership flap. Every
 //! node counts these *setbacks*, and from the second setback on, each one doubles the time for which
@@ -66,6 +67,8 @@ struct FormerLeader {
     grade: Grade,
     since: Instant,
     surpassed: Streak,
+    /// Whether it has lost leadership again before its grade was forgotten.
+    has_relapsed: bool,
 }
 
 impl Placement {
@@ -78,9 +81,12 @@ impl Placement {
             && let Some(old) = self.leader.replace(new).filter(|old| *old != new)
         {
             self.add_setback(now, old);
+            self.former_leaders.entry(new).and_modify(|former| former.surpassed = Streak::default());
             // Leading causes no damage, and a stalled leader must always find a successor.
             if let Some(grade) = self.bad_grade.take().filter(|grade| grade.condition <= Condition::Slow) {
-                self.former_leaders.insert(old, FormerLeader { grade, since: now, surpassed: Streak::default() });
+                let has_relapsed = self.former_leaders.contains_key(&old);
+                self.former_leaders
+                    .insert(old, FormerLeader { grade, since: now, surpassed: Streak::default(), has_relapsed });
             }
         }
     }
@@ -150,7 +156,16 @@ impl<H: Host> Driver<H> {
     /// Returns the grade that a voter can be expected to have as the leader.
     fn expected_grade(&self, now: Instant, voter: NodeId) -> Option<Grade> {
         let grade = self.grade_of(now, voter)?;
-        Some(self.placement.former_leaders.get(&voter).map_or(grade, |former| grade.max(former.grade)))
+        let is_remembered = |former: &&FormerLeader| {
+            former.has_relapsed || self.own_grade(now).unreached <= grade.unreached.max(former.grade.unreached)
+        };
+        Some(
+            self.placement
+                .former_leaders
+                .get(&voter)
+                .filter(is_remembered)
+                .map_or(grade, |former| grade.max(former.grade)),
+        )
     }
 
     fn fitter_voter(&mut self, now: Instant, own: Grade) -> Option<NodeId> {

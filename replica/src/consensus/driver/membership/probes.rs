@@ -83,7 +83,9 @@ impl<H: Host> Driver<H> {
     /// Probes the other members, if this node is a voter.
     pub(in crate::consensus::driver) fn send_probes(&mut self, now: Instant) {
         let status = self.node.status();
-        self.probes.peers.retain(|peer, _| status.membership.contains(*peer));
+        // A node that waits for its first snapshot knows no members yet.
+        let is_recent = |peer: &Peer| peer.report.is_some_and(|(at, _)| now.since(at) <= VALID_FOR);
+        self.probes.peers.retain(|id, peer| status.membership.contains(*id) || is_recent(peer));
         if self.formats.in_effect < FORMAT_WITH_SETTINGS || !status.membership.is_voter(status.id) {
             return;
         }
