@@ -2,13 +2,18 @@
 //! decrypt the files.
 
 use crate::error::ReadError;
-use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient};
+use crate::lineage::Lineage;
+use age::{DecryptError, Decryptor, EncryptError, Encryptor, Identity, IdentityFile, Recipient};
+use age_core::format::{FileKey, Stanza};
+use std::collections::HashSet;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::Path;
 
 /// The start of every encrypted file.
 const MARK: &[u8] = b"age-encryption.org/";
+/// The type of the stanza that holds the lineage. The age tools ignore stanzas that they do not know.
+const LABEL_TAG: &str = "raftkv-lineage";
 /// The start of every secret key.
 const SECRET_MARK: &str = "AGE-SECRET-KEY-";
 /// The maximum number of bytes read from an identity file.
@@ -41,9 +46,47 @@ impl Recipients {
     /// # Errors
     /// When writing fails.
     pub fn encrypt<W: Write>(&self, out: W) -> io::Result<Encrypted<W>> {
-        let encryptor = Encryptor::with_recipients(self.0.iter().map(|recipient| &**recipient));
-        encryptor.map_err(|cause| io::Error::other(cause.to_string()))?.wrap_output(out)
+        encrypt_for(self.0.iter().map(|recipient| &**recipient), out)
     }
+
+    /// Like [`encrypt`](Recipients::encrypt), and leaves the lineage readable without a key.
+    #[doc(hidden)]
+    pub fn encrypt_with_lineage<W: Write>(&self, lineage: Lineage, out: W) -> io::Result<Encrypted<W>> {
+        let mut others = self.0.iter().map(|recipient| &**recipient);
+        let first = others.next().map(|recipient| Labelled { recipient, lineage });
+        encrypt_for(
+            first.iter().map(|first| first as &dyn Recipient).chain(others.map(|other| other as &dyn Recipient)),
+            out,
+        )
+    }
+}
+
+fn encrypt_for<'r, W: Write>(recipients: impl Iterator<Item = &'r dyn Recipient>, out: W) -> io::Result<Encrypted<W>> {
+    Encryptor::with_recipients(recipients).map_err(|cause| io::Error::other(cause.to_string()))?.wrap_output(out)
+}
+
+/// A recipient that puts the lineage in front of its own stanzas.
+struct Labelled<'r> {
+    recipient: &'r dyn Recipient,
+    lineage: Lineage,
+}
+
+impl Recipient for Labelled<'_> {
+    fn wrap_file_key(&self, key: &FileKey) -> Result<(Vec<Stanza>, HashSet<String>), EncryptError> {
+        let (mut stanzas, constraints) = self.recipient.wrap_file_key(key)?;
+        stanzas.insert(0, Stanza { tag: LABEL_TAG.to_owned(), args: vec![self.lineage.to_string()], body: Vec::new() });
+        Ok((stanzas, constraints))
+    }
+}
+
+pub(crate) fn is_encrypted(start: &[u8]) -> bool {
+    start.starts_with(MARK)
+}
+
+/// Returns the lineage in the first stanza of an encrypted file, or empty text if there is none.
+pub(crate) fn label(input: impl BufRead) -> Result<String, ReadError> {
+    let stanza = input.take(HEADER_BYTES_MAX).lines().nth(1).ok_or(ReadError::Truncated)??;
+    Ok(stanza.strip_prefix(&format!("-> {LABEL_TAG} ")).unwrap_or_default().to_owned())
 }
 
 #[expect(deprecated, reason = "most keys in use are not post-quantum")]
@@ -59,7 +102,7 @@ pub(crate) fn decrypted(
     mut input: impl BufRead + 'static,
     identity: Option<&Path>,
 ) -> Result<Box<dyn BufRead>, ReadError> {
-    if !input.fill_buf()?.starts_with(MARK) {
+    if !is_encrypted(input.fill_buf()?) {
         return Ok(Box::new(input));
     }
     let path = identity.ok_or(ReadError::Encrypted)?;

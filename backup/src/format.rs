@@ -1,6 +1,7 @@
 //! The header of a snapshot file, and the checksums of its blocks.
 
 use crate::error::ReadError;
+use crate::lineage::Lineage;
 use serde::{Deserialize, Serialize};
 use std::io::{BufRead, Read};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
@@ -78,6 +79,8 @@ pub struct Header {
     pub contents: Contents,
     /// The files of the state, in the order of their blocks.
     pub files: Vec<StateFile>,
+    #[serde(default)]
+    lineage: Lineage,
     /// The header's own checksum. It ties the blocks to this file.
     #[serde(skip)]
     seed: u64,
@@ -87,8 +90,8 @@ pub struct Header {
 
 impl Header {
     /// Returns a new header, and its encoding.
-    pub(crate) fn new(contents: Contents, files: Vec<StateFile>) -> (Header, Vec<u8>) {
-        let header = Header { contents, files, seed: 0, bytes: 0 };
+    pub(crate) fn new(contents: Contents, lineage: Lineage, files: Vec<StateFile>) -> (Header, Vec<u8>) {
+        let header = Header { contents, files, lineage, seed: 0, bytes: 0 };
         let line = serde_json::to_string(&header).expect("strings and numbers are always JSON") + "\n";
         let seed = xxh3_64(line.as_bytes());
         let encoded = [TITLE, line.as_bytes(), checksum_line(seed).as_bytes()].concat();
@@ -122,6 +125,13 @@ impl Header {
     pub fn file_bytes(&self) -> u64 {
         let parts = self.files.iter().flat_map(|file| [file.bytes, file.blocks() * CHECKSUM_BYTES as u64]);
         parts.fold(self.bytes, u64::saturating_add)
+    }
+
+    /// The history that the state belongs to.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lineage(&self) -> Lineage {
+        self.lineage
     }
 
     /// The header's own length.

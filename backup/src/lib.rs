@@ -11,6 +11,7 @@ mod encryption;
 mod error;
 mod etcd_trailer;
 mod format;
+mod lineage;
 mod reader;
 mod source;
 
@@ -25,4 +26,5 @@ pub use source::Source;
 pub mod internal {
     pub use crate::changes::{SEALED_BYTES_MAX, seal, unseal};
     pub use crate::etcd_trailer::EtcdTrailer;
+    pub use crate::lineage::Lineage;
 }

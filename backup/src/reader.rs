@@ -184,7 +184,11 @@ mod tests {
     #[test]
     fn names_that_leave_the_folder_are_refused() {
         for name in ["../a", "/a", "a/b", "..", ""] {
-            let (_, header) = Header::new(Contents::default(), vec![StateFile { name: name.to_owned(), bytes: 0 }]);
+            let (_, header) = Header::new(
+                Contents::default(),
+                Default::default(),
+                vec![StateFile { name: name.to_owned(), bytes: 0 }],
+            );
             assert!(verify(&header).unwrap_err().is_damage(), "{name}");
         }
     }

@@ -1,6 +1,7 @@
 //! Splits the files of a directory into the header and blocks of a snapshot file.
 
 use crate::format::{BLOCK_BYTES, CHECKSUM_BYTES, Contents, Header, StateFile};
+use crate::lineage::Lineage;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -22,6 +23,12 @@ impl Source {
     /// # Errors
     /// Fails if the directory cannot be read.
     pub fn new(folder: &Path, contents: Contents) -> io::Result<Source> {
+        Source::with_lineage(folder, Lineage::default(), contents)
+    }
+
+    /// Like [`new`](Source::new), and records which history the state belongs to.
+    #[doc(hidden)]
+    pub fn with_lineage(folder: &Path, lineage: Lineage, contents: Contents) -> io::Result<Source> {
         let (mut files, mut ends) = (Vec::new(), Vec::new());
         for entry in fs::read_dir(folder)? {
             let entry = entry?;
@@ -29,7 +36,7 @@ impl Source {
             ends.push(ends.last().unwrap_or(&0) + file.blocks());
             files.push(file);
         }
-        let (header, encoded) = Header::new(contents, files);
+        let (header, encoded) = Header::new(contents, lineage, files);
         Ok(Source { folder: folder.to_owned(), header, encoded, ends })
     }
 

@@ -230,12 +230,12 @@ groups:
       - alert: RaftkvNeedsAttention
         expr: |-
           max by (job, kind, member) (
-            raftkv_health_problem{kind=~"damaged|file_unusable|inodes_low|certificate_expires|link_.*"}
+            raftkv_health_problem{kind=~"damaged|file_unusable|inodes_low|certificate_expires|link_.*|backup_fails|backup_gap"}
           )
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: Node {{ $labels.member }} has the problem {{ $labels.kind }}.
+          summary: The verdict reports {{ $labels.kind }}{{ with $labels.member }} for node {{ . }}{{ end }}.
           description: >-
             The cluster still works. `raftkv-cli status` shows the cause and the next step. Do not restart a damaged node.
             See "A running node finds damage" in docs/operations/troubleshooting.md.

@@ -86,11 +86,17 @@ impl operations::Times {
     /// Explains why there is no revision at the time that was asked for. `show` formats a time.
     #[must_use]
     pub fn absence(&self, asked_ms: u64, show: impl Fn(u64) -> String) -> String {
+        if let Some((first, last)) = self.first_candidate.zip(self.last_candidate) {
+            let asked = show(asked_ms);
+            return format!(
+                "{asked} is uncertain, because clocks have disagreed: the cluster was between revisions {first} and {last}"
+            );
+        }
         match self.oldest_ms {
             None => "the revisions have no times until all members are upgraded and format 7 is in effect".to_owned(),
             Some(_) if self.is_compacted => format!("the history at {} has been compacted", show(asked_ms)),
             Some(_) => format!(
-                "no revision is known for {}: the cluster is newer, or the revisions from before its upgrade have no time",
+                "no revision is known for {}: the cluster is newer, or the revisions from etcd or from before its upgrade have no time",
                 show(asked_ms)
             ),
         }

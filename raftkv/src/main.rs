@@ -38,6 +38,8 @@ enum Command {
     Join(commands::join::Arguments),
     /// Store a backup in a directory or in S3, and remove old backups
     Backup(commands::backup::Arguments),
+    /// List the times that the backups in a directory or a bucket can restore
+    Catalog(commands::backup::list::Arguments),
     /// Create the files of a new cluster from a backup
     Restore(commands::restore::Arguments),
     /// Make a stopped node the only member, after a majority is permanently lost
@@ -73,6 +75,7 @@ fn main() {
         Command::Check(arguments) => commands::check::run(&arguments),
         Command::Join(arguments) => commands::join::run(&arguments),
         Command::Backup(arguments) => commands::backup::run(arguments, options),
+        Command::Catalog(arguments) => commands::backup::list::run(&arguments),
         Command::Restore(arguments) => commands::restore::run(&arguments),
         Command::Recover(arguments) => commands::recover::run(&arguments),
         Command::Repair(arguments) => commands::repair::run(&arguments),

@@ -5,7 +5,7 @@ use crate::world::World;
 use raft::EntryKind;
 use raftkv_replica::internal::driver::{Input, SpaceLimits, SpaceSample, WriteRefusal};
 use std::time::Duration;
-use storage::internal::{BatchDecoder, Command, EncodedCommand, KeyRange, RangeLimits};
+use storage::internal::{BatchDecoder, Command, EncodedCommand, HistoryCommand, KeyRange, RangeLimits};
 
 fn sample(world: &mut World, node: usize, bytes: u64, revision: u64, compacted: u64) {
     let sample = SpaceSample { bytes, revision, compacted };
@@ -17,7 +17,15 @@ fn sample(world: &mut World, node: usize, bytes: u64, revision: u64, compacted: 
 fn compactions(world: &World, node: usize) -> Vec<u64> {
     let entries = world.nodes[node].applied.iter().filter(|entry| entry.kind == EntryKind::Command);
     let commands = entries.flat_map(|entry| BatchDecoder::new(&entry.payload).map(|item| item.unwrap().command));
-    let revision = |command| if let Command::Compact { revision } = command { Some(revision) } else { None };
+    let revision = |command| {
+        if let Command::Compact { revision } | Command::History(HistoryCommand::CompactUnheld { revision, .. }) =
+            command
+        {
+            Some(revision)
+        } else {
+            None
+        }
+    };
     commands.filter_map(revision).collect()
 }
 

@@ -65,6 +65,9 @@ commands! {
     Command::RaiseFormat { .. } => "raise the format", Generator::Leader;
     Command::History(HistoryCommand::SetClock { .. }) => "set the clock", Generator::Leader;
     Command::History(HistoryCommand::CompactOlder { .. }) => "compact by age", Generator::Leader;
+    Command::History(HistoryCommand::CompactUnheld { .. }) => "compact unless held", Generator::Leader;
+    Command::History(HistoryCommand::DisputeClock { .. }) => "dispute the clock", Generator::Leader;
+    Command::History(HistoryCommand::Hold { .. }) => "hold", Generator::Leader;
     Command::Expire { .. } => "expire", Generator::Leader;
     Command::ReplaceSettings(_) => "replace the settings", Generator::Leader;
 }

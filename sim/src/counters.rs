@@ -207,6 +207,8 @@ pub const SOMETIMES: &[&str] = &[
     "time: a revision has its true time",
     "time: true despite a wrong clock",
     "rollback: keys were restored",
+    "space: short while a revision was held",
+    "time: uncertain",
     "rollback: a key had changed after the summary",
     "rollback: a key with a lease was skipped",
     "backup: an entry was received",

@@ -28,6 +28,7 @@ pub(crate) const LARGE_DELETE_KEYS_MAX: u32 = 200_000;
 const SMALL_LIMITS: RequestLimits =
     RequestLimits { leases_max: 4, lease_keys_max: 2, sessions_max: 4, session_answers_max: 1, ..LIMITS };
 const SMALL_THRESHOLDS: Thresholds = Thresholds {
+    revision_max: u64::MAX,
     recent_changes_max: 3,
     part_pairs_max: 2,
     part_rows_max: 5,

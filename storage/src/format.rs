@@ -19,6 +19,7 @@
 //! | 5 | users and roles; auditing |
 //! | 6 | alarms; migration from etcd |
 //! | 7 | the cut-over of a migration; its notes; copies that advance; deleting a user with its credentials; history in revision order; forwarded commands; cluster settings; quotas; owners of leases and sessions; the times of revisions; purges |
+//! | 8 | holds; the cause of a compaction; the identity of a history; disputed clocks |
 //!
 //! [`Command::RaiseFormat`]: crate::payload::Command::RaiseFormat
 
@@ -26,7 +27,7 @@
 pub const STATE_FORMAT_OLDEST: u32 = 2;
 
 /// The newest format that this program knows.
-pub const STATE_FORMAT: u32 = 7;
+pub const STATE_FORMAT: u32 = 8;
 
 /// The first format in which batches carry a time.
 pub const FORMAT_WITH_TIME: u32 = 3;
@@ -62,3 +63,6 @@ pub const FORMAT_WITH_OWNERS: u32 = 7;
 
 /// The first format in which revisions have times.
 pub const FORMAT_WITH_TIMES: u32 = 7;
+
+/// The first format with holds, with an identity of the history, and with disputed clocks.
+pub const FORMAT_WITH_HOLDS: u32 = 8;

@@ -82,22 +82,32 @@ impl Client {
     /// [`Error::Unsupported`] from a node of an older version.
     #[doc(hidden)]
     pub async fn times(&self, request: TimesRequest) -> Result<Times, Error> {
-        let ask = |address: String| {
-            let kind = request::Kind::Times(request.clone());
-            async move { self.operate(&address, kind).await }
-        };
         if !request.is_stale {
-            return self.at_leader(ask).await;
+            return self.operate_at_leader(&request::Kind::Times(request)).await;
         }
         let (address, _) =
             self.call(Purpose::StaleRead, transport::Request::Status(wire::StatusRequest::default())).await?;
-        ask(address.to_string()).await
+        self.operate(&address, request::Kind::Times(request)).await
+    }
+
+    /// Sends a request to the leader, and repeats it if the leader changes.
+    ///
+    /// # Errors
+    /// [`Error::Unsupported`] from a node of an older version.
+    #[doc(hidden)]
+    pub async fn operate_at_leader<T: Message + Default>(&self, kind: &request::Kind) -> Result<T, Error> {
+        self.at_leader(|address| async move { self.operate(&address, kind.clone()).await }).await
     }
 
     /// Tells a node that a backup is safely stored. That node tells the other members.
     #[doc(hidden)]
     pub async fn record_backup(&self) {
-        let addresses = self.directory().configured().to_vec();
+        self.record_backup_at(self.configured_endpoints()).await;
+    }
+
+    /// Like [`record_backup`](Client::record_backup), with the addresses to try.
+    #[doc(hidden)]
+    pub async fn record_backup_at(&self, addresses: Vec<String>) {
         for address in addresses {
             let recorded = self.operate::<Empty>(&address, request::Kind::BackupStored(Empty {}));
             if let Ok(Ok(_)) = tokio::time::timeout(PROBE_TIMEOUT, recorded).await {

@@ -41,11 +41,20 @@ impl Download {
     /// # Errors
     /// Fails if no node opens a snapshot within the client's timeout.
     pub async fn open(client: &Client, options: messages::SnapshotOptions) -> Result<Download, Error> {
+        Download::open_at(client, &client.configured_endpoints(), options).await
+    }
+
+    /// Like [`open`](Download::open), with the addresses to try.
+    #[doc(hidden)]
+    pub async fn open_at(
+        client: &Client,
+        addresses: &[String],
+        options: messages::SnapshotOptions,
+    ) -> Result<Download, Error> {
         let deadline = Deadline::after(client.timeout());
         loop {
             let mut errors = Vec::new();
-            let addresses = client.directory().configured().to_vec();
-            for address in addresses {
+            for address in addresses.iter().map(|address| Address::from(address.as_str())) {
                 match client.admin(&address, Kind::OpenSnapshot(options)).await {
                     Ok(messages::Snapshot { id, header, blocks }) => {
                         let (client, in_flight) = (client.clone(), VecDeque::new());

@@ -35,6 +35,15 @@ impl Difference {
         self.then.iter().chain(&self.now).any(|kv| kv.lease.is_some())
     }
 
+    /// Returns by how many keys and bytes restoring this key changes the size of its prefixes. The two figures never
+    /// have opposite signs, so a rollback that shrinks first stays within every quota that both states fit.
+    #[must_use]
+    pub fn growth(&self) -> (i64, i64) {
+        let bytes =
+            |kv: &Option<KeyValue>| kv.as_ref().map_or(0, |kv| ((kv.key.len() + kv.value.len()) as u64).cast_signed());
+        (i64::from(self.then.is_some()) - i64::from(self.now.is_some()), bytes(&self.then) - bytes(&self.now))
+    }
+
     /// Returns a copy with only what [`restore`] needs. The original keeps whole responses in memory.
     #[must_use]
     pub fn detached(&self) -> Difference {

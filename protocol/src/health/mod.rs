@@ -12,9 +12,11 @@ mod member;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod undo;
 pub mod usage;
 
 pub use crate::internal::operations::Observation;
+pub use undo::Undo;
 
 use crate::proto::client::StatusReply;
 use serde::Serialize;
@@ -79,6 +81,8 @@ pub enum Kind {
     LinkLossy,
     LinkCongested,
     LinkFallback,
+    BackupFails,
+    BackupGap,
 }
 
 /// One thing that is wrong.
@@ -115,6 +119,8 @@ pub struct Verdict {
     pub last_backup: Option<u64>,
     /// Up to when a continuous backup has stored all changes, in seconds since 1970.
     pub backed_up_through: Option<u64>,
+    /// How far back the history reaches, if the leader has said so.
+    pub undo: Option<Undo>,
     /// All problems, worst first.
     pub problems: Vec<Problem>,
 }
@@ -170,6 +176,7 @@ pub fn assess(all: &[Observation], now: u64) -> Verdict {
     problems.extend(
         backed_up_through.filter(|_| spare.is_some()).and_then(|through| cluster::lagging_backup(through, now)),
     );
+    problems.extend(undo::backup_problems(all));
     let mut of_links = links::problems(all);
     // A member that is known not to work needs no further explanation for its missing links.
     of_links.retain(|link| {
@@ -192,7 +199,17 @@ pub fn assess(all: &[Observation], now: u64) -> Verdict {
     };
     let is_disk_low = spare.is_some() && problems.iter().any(|problem| problem.kind == Kind::DiskLow);
     let headline = if is_disk_low { format!("{headline}, and disk space is low") } else { headline };
-    Verdict { level, headline, voters: voters.len(), working, spare, last_backup, backed_up_through, problems }
+    Verdict {
+        level,
+        headline,
+        voters: voters.len(),
+        working,
+        spare,
+        last_backup,
+        backed_up_through,
+        undo: undo::reach(all),
+        problems,
+    }
 }
 
 impl Observation {

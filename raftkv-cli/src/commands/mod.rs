@@ -9,7 +9,7 @@ pub(crate) mod global_options;
 pub(crate) mod kv;
 pub(crate) mod local;
 mod overview;
-pub(crate) mod times;
+mod revisions;
 pub(crate) mod tips;
 pub(crate) mod transfer;
 pub(crate) mod undo;

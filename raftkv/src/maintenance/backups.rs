@@ -9,6 +9,7 @@ use crate::config::cluster_settings::RecordedSettings;
 use crate::metrics::findings::Findings;
 use crate::node::blocking::blocking;
 use crate::service::gate::Ticket;
+use backup::internal::Lineage;
 use backup::{Contents, Source};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -123,7 +124,11 @@ impl Downloads {
         })?;
         // The checkpoint may contain writes from after a revocation.
         ticket.admitted.check(None)?;
-        let source = Source::new(&checkpoint.folder, contents(&self.settings, &self.node_name, summary));
+        let source = Source::with_lineage(
+            &checkpoint.folder,
+            lineage(ticket),
+            contents(&self.settings, &self.node_name, summary),
+        );
         let source =
             source.map_err(|cause| Refusal::new(ErrorCode::Internal, format!("cannot list the snapshot: {cause}")))?;
         let snapshot = wire::Snapshot { id, header: Bytes::copy_from_slice(source.header()), blocks: source.blocks() };
@@ -158,5 +163,16 @@ fn contents(settings: &RecordedSettings, node_name: &str, summary: Summary) -> C
         users,
         checked: true,
         settings: settings.to_json(),
+    }
+}
+
+/// Returns the identity and the origin of this cluster's history.
+pub(super) fn lineage(ticket: &Ticket) -> Lineage {
+    let past = &ticket.state().reader().restrictions().past;
+    Lineage {
+        id: past.id,
+        identified_at: past.identified_at,
+        parent: past.forks.last().map(|fork| fork.parent),
+        root: past.forks.first().map_or(past.id, |fork| fork.parent),
     }
 }

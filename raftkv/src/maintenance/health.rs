@@ -105,8 +105,8 @@ impl Monitor {
         let others = all.iter().filter(|one| one.is_voter() && !one.member.as_ref().is_some_and(|it| self.is_own(it)));
         let room = others.filter_map(|one| one.report.as_ref()?.disk_room_bytes).min();
         node.inbox.push(Input::OthersDiskRoom(room));
-        let is_low = |one: &Observation| one.is_voter() && one.report.as_ref().is_some_and(|report| report.is_disk_low);
-        node.inbox.push(Input::DiskLow(all.iter().any(is_low)));
+        let voters = all.iter().filter(|one| one.is_voter()).filter_map(|one| one.report.as_ref());
+        node.inbox.push(Input::LowDisks(voters.filter_map(disk_need).collect()));
         self.health.history.lock().record(verdict, all, now_ms);
     }
 
@@ -139,4 +139,10 @@ impl Monitor {
     fn is_own(&self, member: &Member) -> bool {
         member.id == self.executor.node.members.own().0
     }
+}
+
+/// Version 0.2 does not say how much space it lacks.
+fn disk_need(report: &Report) -> Option<wire::SpaceNeed> {
+    let unknown = wire::SpaceNeed { wanted_bytes: u64::MAX, room_bytes: report.disk_room_bytes().cast_signed() };
+    report.is_disk_low.then(|| report.disk_need.unwrap_or(unknown))
 }

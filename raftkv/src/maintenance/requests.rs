@@ -1,6 +1,6 @@
 //! Passes the maintenance requests of the native protocol through the gate, and on to the task that they concern.
 
-use super::{Maintenance, audit, invitations, node_settings};
+use super::{Maintenance, audit, backups, invitations, node_settings};
 use crate::clock::wall_clock_ms;
 use crate::node::blocking::blocking;
 use crate::service::gate::{Caller, Intent, Operation, Principal, Refusal, Ticket};
@@ -11,9 +11,10 @@ use protocol::internal::maintenance::{MaintenanceRequest, REQUEST_BYTES_MAX, uns
 use protocol::internal::operations::{self, LogPart, request::Kind as Operate};
 use raft::{LogRange, NodeId, RepairId};
 use replica::internal::driver::Input;
-use replica::internal::history;
 use replica::internal::requests::ReadLevel;
+use replica::internal::{history, undo};
 use std::sync::Arc;
+use std::time::Instant;
 use transport::AdminError;
 use transport::proto::admin::{self, request::Kind as Admin};
 use transport::proto::client::ErrorCode;
@@ -136,12 +137,27 @@ impl Maintenance {
                 health.record_backed_up(through_ms.min(wall_clock_ms()) / 1000);
                 Vec::new()
             }
+            Operate::BackupTrouble(trouble) => {
+                *health.backup_trouble.lock() = Some((trouble, Instant::now()));
+                Vec::new()
+            }
+            Operate::Hold(request) => {
+                undo::hold(&self.executor.service, ticket.admitted.requester(), request).await?;
+                Vec::new()
+            }
+            Operate::CheckWrites(request) => {
+                let quotas = node.accounts.quotas().quotas;
+                undo::check_writes(&self.executor.service, ticket.admitted.requester(), request, quotas)
+                    .await?
+                    .encode_to_vec()
+            }
             Operate::Times(request) => ticket.times(request).await?.encode_to_vec(),
             Operate::Log(request) => {
                 let part = history::log_part(&self.executor.service, ticket.log(), request).await?;
                 // The entries may include the revocation of the caller's role.
                 ticket.admitted.check(None)?;
-                LogPart { cluster: node.reporter.cluster().to_owned(), ..part }.encode_to_vec()
+                let lineage = backups::lineage(ticket).to_string();
+                LogPart { lineage, cluster: node.reporter.cluster().to_owned(), ..part }.encode_to_vec()
             }
             Operate::Purge(index) => self.purger.request(index).encode_to_vec(),
             Operate::ClientCertificates(_) => node.clients.list().encode_to_vec(),

@@ -1,6 +1,7 @@
 //! What the node's threads report about their own condition, for the verdict on its health.
 
 use parking_lot::Mutex;
+use protocol::internal::operations::SpaceNeed;
 use replica::internal::driver::Measurements;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -21,9 +22,19 @@ pub(crate) struct Vitals {
     pub(crate) scrub: DiskActivity,
     pub(crate) disk: Mutex<DiskCondition>,
     pub(crate) of_driver: Mutex<Measurements>,
+    pub(crate) history: Mutex<HistoryTimes>,
     /// The start of each of the latest periods with durable writes, and the fastest write in it.
     syncs: Mutex<VecDeque<(Instant, Duration)>>,
     snapshots: Mutex<Snapshots>,
+}
+
+/// The dates that a report needs, because it cannot read the state itself.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct HistoryTimes {
+    /// The compacted revision, and the oldest time that was readable with it.
+    pub(crate) oldest: Option<(u64, u64)>,
+    /// The wall clock time minus the cluster time.
+    pub(crate) offset_ms: Option<i64>,
 }
 
 /// The result of the latest check of the disk.
@@ -31,7 +42,8 @@ pub(crate) struct Vitals {
 pub(crate) struct DiskCondition {
     /// How much may be written before only the reserve is left. `None` if there is no reserve.
     pub(crate) room_bytes: Option<u64>,
-    pub(crate) is_low: bool,
+    /// Set while disk space is low.
+    pub(crate) need: Option<SpaceNeed>,
     pub(crate) error: Option<String>,
 }
 

@@ -135,6 +135,11 @@ async fn an_export_and_a_scan_go_on_though_compactions_overtake_them() {
 
     put_texts(&client, KEYS, 1).await;
     client.delete(Delete::range(Range::prefix("k/00"))).await.unwrap();
+    eventually("automatic compaction to stop at the export", async || {
+        node.status().await.filter(|it| it.compacted == revision)
+    })
+    .await;
+    cluster.sh("raftkv-cli compact --at now");
     eventually("a compaction that overtakes them", || async {
         node.status().await.filter(|status| status.compacted > revision + KEYS / 2 && status.held == Some(revision))
     })

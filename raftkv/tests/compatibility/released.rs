@@ -184,6 +184,15 @@ async fn times_of_format_7_are_kept() {
     assert_eq!(cluster.sh("raftkv-cli get k/a --at 2025-01-01T13:30:00Z"), "two");
 }
 
+/// A restore has kept revision 2 and resumed at 1002. A hold of revision 2 is only in the log.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_fork_and_the_hold_of_format_8_are_kept() {
+    let cluster = opens_whole("format-8", 8).await;
+    assert_eq!(cluster.sh("raftkv-cli get k/a --rev 2"), "one");
+    cluster.says("raftkv-cli get k/a --rev 3", 1, "compacted");
+    cluster.until("raftkv-cli status 2>&1 | grep 'holds revision 2 '").await;
+}
+
 /// This directory also has the cluster's keys, and a receipt that was issued when it was written.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_audited_log_of_format_5_goes_on() {

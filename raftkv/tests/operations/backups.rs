@@ -58,8 +58,12 @@ async fn a_backup_from_a_follower_under_load_restores_everything() {
     let settings = &restored.nodes[0].config.cluster;
     assert!(settings.id != cluster.nodes[0].config.cluster.id && settings.key_bytes_max == 9000);
 
+    for abandoned in [format!("watch color --from-rev {}", lost + 1), format!("rollback color --yes --rev {lost}")] {
+        restored.says(&format!("raftkv-cli {abandoned}"), 1, "compacted");
+    }
     let client = restored.client();
-    let mut watch = client.watch(Watch::key("color").from_revision(lost + 1)).await.unwrap();
+    let mut watch =
+        client.watch(Watch::key("color").from_revision(saved["revision"].as_u64().unwrap() + 1)).await.unwrap();
     let next = client.put(("color", "blue")).await.unwrap().revision;
     assert!(next > lost);
     while watch.next().await.unwrap().events.is_empty() {}

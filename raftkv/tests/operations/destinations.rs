@@ -141,3 +141,22 @@ async fn the_package_that_has_the_ca_certificates_is_required_and_named() {
     let manifest: toml_edit::DocumentMut = include_str!("../../Cargo.toml").parse().unwrap();
     assert!(manifest["package"]["metadata"]["deb"]["depends"].as_str().unwrap().contains("ca-certificates"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_continuous_backup_survives_failed_pages_and_one_status_400_but_not_a_wrong_key() {
+    let cluster = Cluster::start(1).await;
+    let s3 = MockS3::start(|step, earlier, headers| match (step, earlier) {
+        (Step::List, _) if earlier % 3 == 2 => Behavior::Reject(503, "SlowDown"),
+        (Step::Put, _) if earlier == 0 || !headers.contains_key("x-amz-checksum-sha256") => {
+            Behavior::Reject(400, "InvalidRequest")
+        }
+        _ => Behavior::Serve,
+    })
+    .await;
+    s3.contents.lock().objects.extend((0..4).map(|number| (format!("kv/other-{number}"), "x".into())));
+    let _follower = cluster.spawn(&format!("env {} --follow", s3.backup()), "follow.log");
+    cluster.until("raftkv-cli status 2>&1 | grep 'all changes are backed up'").await;
+
+    let s3 = MockS3::start(|_, _, _| Behavior::Reject(403, "SignatureDoesNotMatch")).await;
+    cluster.says(&format!("{} --follow", s3.backup()), 1, "check AWS_ACCESS_KEY_ID");
+}

@@ -16,6 +16,7 @@ const CHECKSUM: &str = "x-amz-checksum-sha256";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
+    Put,
     Create,
     Part,
     Complete,
@@ -107,6 +108,7 @@ fn parameter<'h>(head: &'h Parts, name: &str) -> Option<&'h str> {
 fn step_of(head: &Parts) -> Step {
     match (head.method.as_str(), parameter(head, "uploadId").is_some()) {
         ("POST", false) if parameter(head, "uploads").is_some() => Step::Create,
+        ("PUT", false) => Step::Put,
         ("PUT", true) => Step::Part,
         ("POST", true) => Step::Complete,
         ("DELETE", true) => Step::Abort,
@@ -122,6 +124,10 @@ fn serve(Contents { objects, uploads, .. }: &mut Contents, step: Step, head: &Pa
     let key = head.uri.path().trim_start_matches("/backups/").to_owned();
     let tags = [("etag", "\"tag\""), ("last-modified", "Thu, 01 Jan 2026 00:00:00 GMT")];
     match step {
+        Step::Put => {
+            objects.insert(key, body);
+            tags.into_response()
+        }
         Step::Create => {
             uploads.insert(key, BTreeMap::new());
             "<Result><UploadId>1</UploadId></Result>".into_response()
@@ -154,9 +160,15 @@ fn serve(Contents { objects, uploads, .. }: &mut Contents, step: Step, head: &Pa
         }
         Step::List => {
             let rest = "<Size>1</Size><LastModified>2026-01-01T00:00:00Z</LastModified>";
-            let rows: Vec<_> =
-                objects.keys().map(|key| format!("<Contents><Key>{key}</Key>{rest}</Contents>")).collect();
-            format!("<Result>{}</Result>", rows.concat()).into_response()
+            // Each page has one name.
+            let page = parameter(head, "continuation-token").map_or(0, |token| token.parse().unwrap());
+            let row = |key| {
+                format!(
+                    "<Contents><Key>{key}</Key>{rest}</Contents><NextContinuationToken>{}</NextContinuationToken>",
+                    page + 1
+                )
+            };
+            format!("<Result>{}</Result>", objects.keys().nth(page).map(row).unwrap_or_default()).into_response()
         }
         Step::Unsupported => error(501, "NotImplemented"),
     }

@@ -20,15 +20,6 @@ type knownFailure struct {
 
 // knownFailures is the only list of exceptions. The fix of a bug removes its entry.
 var knownFailures = []knownFailure{
-	{issue: 80, name: "a time includes later writes", during: []string{"rollback to a time"},
-		rules: []rule{falseSuccess}, text: "changed bad"},
-	{issue: 80, name: "a wrong clock misdates revisions", after: "wrong clock",
-		rules: []rule{wrongTime}},
-	{issue: 80, name: "a wrong clock misleads a rollback", after: "wrong clock",
-		rules: []rule{falseSuccess}, text: "the rollback with --at"},
-	{issue: 80, name: "a hole in the chain counts as backed up", after: "lost backup file",
-		rules: []rule{notRestorable}, text: ".changes is missing"},
-
 	{issue: 81, name: "many small writers starve another writer", during: []string{"fleet of writers"},
 		rules: []rule{majorityStalls, falseOK}, text: "the uploading client"},
 	{issue: 81, name: "watches and socket buffers exceed the memory", during: []string{"watches behind", "stalled watchers"},

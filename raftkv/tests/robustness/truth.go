@@ -68,9 +68,11 @@ func (p problem) String() string { return fmt.Sprintf("(%s: %.150s)", p.Kind, p.
 
 func (v verdict) String() string { return fmt.Sprintf("%q %v", v.Level, v.Problems) }
 
-// isOK ignores the notice of an early compaction, which is true and remains for an hour.
+// isOK ignores the notices of an early compaction and of a gap in the backup, which remain for an hour.
 func (v verdict) isOK() bool {
-	return v.Level != "" && !slices.ContainsFunc(v.Problems, func(p problem) bool { return p.Kind != "compacts_early" })
+	return v.Level != "" && !slices.ContainsFunc(v.Problems, func(p problem) bool {
+		return p.Kind != "compacts_early" && p.Kind != "backup_gap"
+	})
 }
 
 func (v *verdicts) add(observer *member, latest verdict) {

@@ -1,6 +1,8 @@
 //! Tests with real processes how mistakes are undone: times, rollbacks, continuous backups and purges.
 
+mod catalog;
 mod following;
+mod holds;
 mod purge;
 mod rollback;
 mod times;

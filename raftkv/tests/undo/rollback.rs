@@ -6,7 +6,7 @@ use client::{Get, Range, Watch};
 use serde_json::{Value, json};
 
 /// Imports keys `PREFIX00001` and so on.
-fn import(cluster: &Cluster, prefix: &str, count: u32, value: &str) {
+pub(super) fn import(cluster: &Cluster, prefix: &str, count: u32, value: &str) {
     let line = format!(r#"{{\"key\":\"{prefix}%05.0f\",\"value\":\"{value}\"}}"#);
     cluster.sh(&format!(r#"seq -f "{line}" {count} | raftkv-cli import"#));
 }

@@ -5,6 +5,8 @@
 //! host tells the driver how much *room* there is above the reserve, and the driver refuses writes that
 //! add data when there is none.
 
+use protocol::internal::operations::SpaceNeed;
+
 /// The part of the reserve for the log and for flushes is an eighth of the volume, up to this size.
 const WORKING_BYTES_MAX: u64 = 512 << 20;
 /// RocksDB's compactions may rewrite all of a small state at once, but only a part of a large state.
@@ -61,8 +63,8 @@ pub struct Room {
     pub bytes: u64,
     /// The room on the volume of the state alone.
     pub of_state_bytes: u64,
-    /// Whether the operator should be warned.
-    pub is_low: bool,
+    /// Set if the operator should be warned. A compaction frees space only on the volume of the state.
+    pub need: Option<SpaceNeed>,
 }
 
 impl DiskUsage {
@@ -89,11 +91,18 @@ impl DiskUsage {
         };
         // A quota also counts metadata, and files whose deletion the file system has not committed yet.
         let for_quota = if self.has_limit { working_bytes(of_state.total_bytes) } else { 0 };
-        let of_state_bytes = of_state.free_bytes.saturating_sub(self.working_bytes(of_state) + for_data + for_quota);
+        let reserve = self.working_bytes(of_state) + for_data + for_quota;
+        let of_state_bytes = of_state.free_bytes.saturating_sub(reserve);
         let room = of_state_bytes.min(of_log.free_bytes.saturating_sub(self.working_bytes(of_log)));
         let margin = self.working_bytes(of_state).min(self.working_bytes(of_log));
         // Without this gap, the cluster would alternate between accepting and refusing writes.
         let bytes = if was_full && room < margin / 2 { 0 } else { room };
-        Room { bytes, of_state_bytes, is_low: bytes < (2 * margin).max(stored_bytes / 4) }
+        let enough = (2 * margin).max(stored_bytes / 4);
+        let for_writes = reserve + if bytes == 0 { margin / 2 } else { 0 };
+        let need = SpaceNeed {
+            wanted_bytes: (reserve + enough).saturating_sub(of_state.free_bytes),
+            room_bytes: of_state.free_bytes.wrapping_sub(for_writes).cast_signed(),
+        };
+        Room { bytes, of_state_bytes, need: (bytes < enough).then_some(need) }
     }
 }

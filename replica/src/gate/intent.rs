@@ -159,7 +159,7 @@ fn of_operation(request: &Operate) -> Operation {
         Operate::LostLog(_) => Operation::ReportLostLog,
         Operate::Enrol(_) => Operation::ForwardEnrolment,
         Operate::Diagnose(_) => Operation::Diagnose,
-        Operate::BackupStored(_) | Operate::ChangesStored(_) => Operation::RecordBackup,
+        Operate::BackupStored(_) | Operate::ChangesStored(_) | Operate::BackupTrouble(_) => Operation::RecordBackup,
         Operate::ClientCertificates(_) => Operation::ListClientCertificates,
         Operate::Settings(_) => Operation::ShowSettings,
         Operate::LogLevel(_) => Operation::LogLevel,
@@ -168,6 +168,7 @@ fn of_operation(request: &Operate) -> Operation {
         Operate::Folders(_) => Operation::Folders,
         Operate::Times(_) => Operation::Times,
         Operate::Log(_) => Operation::FollowLog,
+        Operate::Hold(_) | Operate::CheckWrites(_) => Operation::PrepareUndo,
         Operate::Purge(_) => Operation::Purge,
     }
 }

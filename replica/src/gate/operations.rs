@@ -209,6 +209,7 @@ operations! {
     MeasureLoad            Root      Recent    Counted Nothing       Read       Denials "maintain";
     Folders                Roles     Recovered Parts   Nothing       Read       Denials "scan";
     Times                  Client    Recovered Counted Nothing       Read       Denials "maintain";
+    PrepareUndo            Roles     Current   Counted Nothing       Idempotent Denials "maintain";
     FollowLog              Root      Current   Counted Inspections   Read       Denials "maintain";
     Purge                  Root      Current   Counted Nothing       Idempotent Denials "maintain";
     // The other HTTP routes.

@@ -11,7 +11,7 @@ use protocol::internal::control::{self as wire, request::Kind};
 use protocol::internal::settings::{PRIORITY_MAX, QUOTA_SUBJECT_BYTES_MAX, Setting};
 use protocol::proto::client::ErrorCode;
 use raft::NodeId;
-use storage::internal::{Outcome, QuotaKind};
+use storage::internal::{EncodedCommand, Outcome, QuotaKind};
 use storage::state::{Engine, StateReader};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -35,14 +35,7 @@ pub async fn execute(service: &Service<impl ServiceHost>, request: &Kind) -> Res
         let reply = control_reply(&reader, true, 0);
         return Ok(if matches!(request, Kind::ShowNotes(_)) { with_notes(reply, &reader) } else { reply });
     };
-    let (sender, result) = oneshot::channel();
-    // The client may have disconnected.
-    host.submit(Input::Write(WriteRequest {
-        command,
-        source: None,
-        waiter: Box::new(|result| drop(sender.send(result))),
-    }));
-    match result.await.unwrap_or(Err(WriteRefusal::Stopping)) {
+    match write(&**host, command).await {
         Ok(WriteOutcome { index, outcome, .. }) => {
             let succeeded = matches!(
                 outcome,
@@ -100,17 +93,33 @@ async fn change_settings(host: &impl ServiceHost, edit: SettingsEdit) -> Result<
         Ok(index) => Ok(control_reply(&host.state().reader(), true, index.0)),
         Err(SettingsRefusal::Invalid(cause)) => Err(Refusal::new(ErrorCode::Invalid, cause)),
         Err(busy @ SettingsRefusal::Busy) => Err(Refusal::new(ErrorCode::Unavailable, busy.to_string())),
-        // A retry cannot succeed until an operator has upgraded that member.
-        Err(SettingsRefusal::Write(WriteRefusal::FormatPending(pending)))
-            if pending.holders.iter().any(|holder| holder.knows.is_some()) =>
-        {
-            Err(Refusal::new(ErrorCode::Unsupported, pending.to_string()))
-        }
-        Err(SettingsRefusal::Write(refusal)) => Err(refused(host, &refusal)),
+        Err(SettingsRefusal::Write(refusal)) => Err(refused_or_unsupported(host, &refusal)),
     }
 }
 
-fn refused(host: &impl ServiceHost, refusal: &WriteRefusal) -> Refusal {
+/// Proposes a command that has neither a session nor a user.
+pub(super) async fn write(host: &impl ServiceHost, command: EncodedCommand) -> Result<WriteOutcome, WriteRefusal> {
+    let (sender, result) = oneshot::channel();
+    // The client may have disconnected.
+    host.submit(Input::Write(WriteRequest {
+        command,
+        source: None,
+        waiter: Box::new(|result| drop(sender.send(result))),
+    }));
+    result.await.unwrap_or(Err(WriteRefusal::Stopping))
+}
+
+fn refused_or_unsupported(host: &impl ServiceHost, refusal: &WriteRefusal) -> Refusal {
+    // A retry cannot succeed until an operator has upgraded that member.
+    if let WriteRefusal::FormatPending(pending) = refusal
+        && pending.holders.iter().any(|holder| holder.knows.is_some())
+    {
+        return Refusal::new(ErrorCode::Unsupported, pending.to_string());
+    }
+    refused(host, refusal)
+}
+
+pub(super) fn refused(host: &impl ServiceHost, refusal: &WriteRefusal) -> Refusal {
     // The commands are idempotent, so the client can retry in these cases.
     if matches!(refusal, WriteRefusal::OutcomeUnknown | WriteRefusal::NotLeader { .. }) {
         return Refusal::new(ErrorCode::Unavailable, refusal.to_string());

@@ -20,6 +20,8 @@ use xxhash_rust::xxh3::xxh3_64;
 pub const REVISIONS_MAX: usize = 1000;
 /// A part of the log has about this size.
 const PART_BYTES: usize = 2 << 20;
+/// A sender's clock may differ by this much, which includes the time that its request has taken.
+const SENDER_TOLERANCE_MS: u64 = 10_000;
 /// The number and the length of the pauses in which a request waits for one commit, or for one write.
 const SHORT_WAIT: (u32, Duration) = (40, Duration::from_millis(25));
 
@@ -31,21 +33,28 @@ pub async fn times<H: ServiceHost + Runtime>(service: &Service<H>, request: Time
     if request.revisions.len() > REVISIONS_MAX {
         return Err(Refusal::new(ErrorCode::TooLarge, format!("ask for at most {REVISIONS_MAX} revisions at a time")));
     }
+    let skew_ms = request.now_ms.map(|now_ms| now_ms.abs_diff(service.host().wall_clock_ms()));
+    let skew_ms = skew_ms.filter(|skew_ms| *skew_ms > SENDER_TOLERANCE_MS).unwrap_or(0);
     if request.is_stale {
         service.readable(ReadLevel::Stale { age_max: None }, None).await?;
     } else {
         catch_up(service).await?;
     }
     read_state(service, move |reader| {
-        let timeline = reader.timeline()?;
+        let timeline = reader.disputed_timeline(skew_ms)?;
+        let found = request.at_ms.map(|time_ms| timeline.revision_at(time_ms)).transpose()?;
+        let uncertain = found.filter(|found| found.is_uncertain);
         let (oldest, time_of) = (timeline.oldest()?, |revision: &u64| Ok(timeline.time_of(*revision)?.unwrap_or(0)));
         Ok(Times {
-            revision: request.at_ms.map(|time_ms| timeline.revision_at(time_ms)).transpose()?.flatten(),
+            revision: found.and_then(|found| found.certain).filter(|_| uncertain.is_none()),
+            first_candidate: uncertain.map(|found| found.certain.unwrap_or(reader.compacted_revision().max(1))),
+            last_candidate: found.and_then(|found| found.possible),
             times_ms: request.revisions.iter().map(time_of).collect::<Result<_, ReadError>>()?,
             oldest_ms: oldest.map(|oldest| oldest.time_ms),
             is_compacted: oldest.is_some_and(|oldest| oldest.is_compacted),
             compacted: reader.compacted_revision(),
             newest: reader.revision(),
+            skew_ms,
         })
     })
     .await
@@ -68,6 +77,10 @@ pub async fn log_part<H: ServiceHost + Runtime>(
         let text = format!("a continuous backup needs format {FORMAT_WITH_TIMES}; upgrade all members, and try again");
         return Err(Refusal::new(ErrorCode::Unavailable, text));
     }
+    // A backup process on this machine shares its clock, and would claim times that it lacks if that is fast.
+    let (sender, lead_ms) = oneshot::channel();
+    host.submit(Input::ClockLead(Box::new(|it| sender.send(it).unwrap_or(()))));
+    let now_ms = now_ms.saturating_sub(lead_ms.await.map_err(|_| Refusal::Stopping)?);
     let applied = host.state().published().applied;
     let after = request.after.unwrap_or(LogPlace { index: applied.index.0, term: applied.term.0, hash: None });
     let (index, (sender, term)) = (LogIndex(after.index), oneshot::channel());
@@ -91,9 +104,9 @@ pub async fn log_part<H: ServiceHost + Runtime>(
             entries: dated,
             end: Some(end),
             complete_at_ms: (end.index == last.0).then_some(now_ms),
-            latest_ms: timeline.latest()?,
+            latest_ms: timeline.latest(),
             revision: reader.revision(),
-            cluster: String::new(),
+            ..LogPart::default()
         })
     })
     .await

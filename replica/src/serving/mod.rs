@@ -10,4 +10,5 @@ pub mod requests;
 pub mod runtime;
 pub mod service;
 pub mod shares;
+pub mod undo;
 pub mod watch;

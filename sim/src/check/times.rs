@@ -81,15 +81,23 @@ impl TrueTimes {
             previous_ms = time_ms;
             let at = |time_ms| timeline.revision_at(time_ms).expect("a state in memory is intact");
             assert!(
-                at(time_ms) >= Some(revision) && at(time_ms - 1) < Some(revision),
+                (at(time_ms).certain >= Some(revision) || revision < reader.compacted_revision())
+                    && at(time_ms - 1).certain < Some(revision),
                 "revision {revision} is not found at its time"
             );
+            counters.add("time: uncertain", at(time_ms - 1).is_uncertain.into());
             if wrong_clocks == Some(0) || (wrong_clocks.is_some() && is_confirmed) {
                 let true_ms = |time: Time| EPOCH_MS + milliseconds(time.since(Time::START));
                 let possible = true_ms(earliest) - TOLERANCE_MS..=true_ms(latest) + TOLERANCE_MS;
                 assert!(
                     possible.contains(&time_ms),
                     "revision {revision} is dated {time_ms}, which is outside {possible:?}"
+                );
+                // Four clocks are rounded to whole milliseconds on the way.
+                let before = at(true_ms(earliest) - 4).certain;
+                assert!(
+                    wrong_clocks != Some(0) || before < Some(revision),
+                    "revision {revision} is found before it was written"
                 );
                 counters.count(if wrong_clocks == Some(0) {
                     "time: a revision has its true time"

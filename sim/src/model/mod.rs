@@ -30,12 +30,12 @@ use restrictions::Restrictions;
 use sessions::Sessions;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use storage::internal::FORMAT_WITH_OWNERS;
 use storage::internal::HistoryCommand;
 use storage::internal::{
     BatchDecoder, BatchItem, Command, Condition, EndedCredentials, KeyRange, LeaseBinding, Outcome, Owner, Put,
     RangeLimits, StoredSettings, Thresholds,
 };
+use storage::internal::{CompactionCause, FORMAT_WITH_OWNERS};
 use storage::state::{KeyValue, LeaseStatus, STATE_FORMAT_OLDEST};
 use times::Times;
 use transactions::{Budget, moved};
@@ -132,6 +132,8 @@ pub struct Model {
     sessions: Sessions,
     access: Access,
     times: Times,
+    /// The revision, the expiry and the firmness of each hold.
+    holds: BTreeMap<u64, (u64, u64, bool)>,
     /// All changes, in order.
     pub changes: Vec<Change>,
     /// The changes whose result a migration has copied. No watch may skip one of them silently.
@@ -270,13 +272,35 @@ impl Model {
             HistoryCommand::CompactOlder { age_ms, keep_revisions } => {
                 let revision =
                     self.times.older_than(age_ms, self.time_ms).min(self.revision.saturating_sub(keep_revisions));
-                if revision > self.compacted {
-                    return self.compact(revision);
-                }
+                return self.compact_unheld(revision, false);
             }
             HistoryCommand::ForgetResponses => self.sessions.forget(self.compacted),
+            HistoryCommand::CompactUnheld { revision, cause } => {
+                return self.compact_unheld(revision, cause == CompactionCause::NoSpace);
+            }
+            HistoryCommand::Hold { revision, .. } if revision < self.compacted => {
+                return Err(Outcome::RevisionCompacted { requested: revision, compacted: self.compacted });
+            }
+            HistoryCommand::Hold { id, revision, ttl_ms, is_firm } => {
+                self.holds.insert(id, (revision, self.time_ms + ttl_ms, is_firm));
+            }
+            HistoryCommand::DisputeClock { .. } => {}
         }
         Ok(Outcome::HistoryMaintained)
+    }
+
+    fn compact_unheld(&mut self, revision: u64, is_full: bool) -> Result<Outcome, Refusal> {
+        let revision = self.held(is_full).fold(revision, u64::min);
+        if revision > self.compacted { self.compact(revision) } else { Ok(Outcome::HistoryMaintained) }
+    }
+
+    /// Returns the revisions that automatic compaction must keep.
+    pub(crate) fn held(&self, is_full: bool) -> impl Iterator<Item = u64> {
+        let lasting = self
+            .holds
+            .values()
+            .filter(move |(_, until_ms, is_firm)| *until_ms > self.time_ms && (*is_firm || !is_full));
+        lasting.map(|(revision, ..)| *revision).filter(|revision| *revision >= self.compacted)
     }
 
     fn end_credentials(&mut self, credentials: &EndedCredentials<'_>) {

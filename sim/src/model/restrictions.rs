@@ -60,7 +60,8 @@ impl Restrictions {
             Command::Put(_) | Command::GrantLease { .. } => of_growth,
             Command::Transaction { transaction, .. } if !super::transactions::puts(transaction).is_empty() => of_growth,
             Command::Transaction { .. } | Command::DeleteRange { .. } | Command::RevokeLease { .. } => of_changes,
-            Command::Compact { .. } | Command::History(HistoryCommand::CompactOlder { .. }) => {
+            Command::Compact { .. }
+            | Command::History(HistoryCommand::CompactOlder { .. } | HistoryCommand::CompactUnheld { .. }) => {
                 self.alarm(AlarmKind::Corrupt)
             }
             Command::RaiseFormat { .. }

@@ -5,8 +5,8 @@ use super::{
     Operation, Owner, Put, RangeLimits, SessionCall, StoredSettings, Transaction, VALUES_IN_MEMORY_MAX, WorkKind,
 };
 use crate::format::{
-    FORMAT_WITH_ACCESS, FORMAT_WITH_CONTROL, FORMAT_WITH_SETTINGS, FORMAT_WITH_TIMES, FORMAT_WITH_TRANSACTIONS,
-    FORMAT_WITH_USER_DELETION, STATE_FORMAT_OLDEST,
+    FORMAT_WITH_ACCESS, FORMAT_WITH_CONTROL, FORMAT_WITH_SETTINGS, FORMAT_WITH_TRANSACTIONS, FORMAT_WITH_USER_DELETION,
+    STATE_FORMAT_OLDEST,
 };
 
 /// The number of responses that a session may store without counting as growth. A client needs
@@ -160,7 +160,7 @@ impl Command<'_> {
             Command::SetAlarm { .. } | Command::RevokeCertificates { .. } => FORMAT_WITH_CONTROL,
             Command::Migrate(command) => command.format(),
             Command::ReplaceSettings(_) => FORMAT_WITH_SETTINGS,
-            Command::History(_) => FORMAT_WITH_TIMES,
+            Command::History(command) => command.format(),
             Command::DeleteUser { .. } => FORMAT_WITH_USER_DELETION,
         }
     }

@@ -377,7 +377,7 @@ pub(super) fn decode_control<'a>(reader: &mut Reader<'a>) -> Result<Command<'a>,
             MigrationStep::UpdateLeases { leases: decode_leases(reader)?, removed: decode_list(reader, Reader::u64)? }
         }
         FINISH => MigrationStep::Finish,
-        _ => return Ok(Command::History(HistoryCommand::decode(kind, [first, second]).ok_or(unknown)?)),
+        _ => return Ok(Command::History(HistoryCommand::decode(kind, [first, second], reader)?.ok_or(unknown)?)),
     };
     Ok(Command::Migrate(MigrationCommand::Step { owner: first, number: second, step }))
 }

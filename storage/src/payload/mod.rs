@@ -52,7 +52,7 @@ pub use control::{Alarm, AlarmKind, CopiedLeases, CopiedPair, CutOverStep, Migra
 pub use decode::BatchDecoder;
 pub use encode::{BatchEncoder, EncodedCommand};
 pub use forwarded::ForwardTag;
-pub use history::HistoryCommand;
+pub use history::{CompactionCause, HistoryCommand};
 pub use quotas::{Owner, QuotaKind, Quotas};
 pub use settings::StoredSettings;
 pub use transaction::{

@@ -49,7 +49,7 @@ pub(crate) mod purge;
 mod range;
 pub(crate) mod read;
 pub(crate) mod reclaim;
-mod restore;
+pub(crate) mod restore;
 mod store;
 pub(crate) mod tables;
 mod work;

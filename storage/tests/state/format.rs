@@ -63,10 +63,20 @@ fn format_and_time_do_not_depend_on_the_runs() {
 #[test]
 fn the_format_is_raised_one_step_at_a_time_up_to_the_newest() {
     let mut machine = open(MemoryEngine::new());
-    let log = [raise(1, 4), raise(2, 3), raise(3, 3), raise(4, 4), raise(5, 3), raise(6, 5), raise(7, 6), raise(8, 7)];
+    let log = [
+        raise(1, 4),
+        raise(2, 3),
+        raise(3, 3),
+        raise(4, 4),
+        raise(5, 3),
+        raise(6, 5),
+        raise(7, 6),
+        raise(8, 7),
+        raise(9, 8),
+    ];
     let outcomes = apply_in_runs(&mut machine, &log, &[2]);
     let found: Vec<_> = outcomes.into_iter().flat_map(|applied| applied.results).collect();
-    assert_eq!(found, [2, 3, 3, 4, 4, 5, 6, 7].map(|format| Outcome::FormatRaised { format }));
+    assert_eq!(found, [2, 3, 3, 4, 4, 5, 6, 7, 8].map(|format| Outcome::FormatRaised { format }));
     assert_eq!(machine.format(), STATE_FORMAT);
 }
 

@@ -1,7 +1,7 @@
 //! `compact`: discards old revisions.
 
 use super::purge;
-use crate::commands::times::revision_at;
+use crate::commands::revisions::times::revision_at;
 use crate::connection::connect;
 use crate::connection::globals::Globals;
 use crate::failure::Failure;

@@ -166,7 +166,7 @@ impl Changes {
             self.undated = Some(if times.is_compacted {
                 "a change without a time is older than the compacted history"
             } else {
-                "a change without a time was written before the upgrade that added times"
+                "a change without a time was written before the upgrade that added times, or by etcd"
             });
         }
         Ok(times.times_ms)

@@ -1,6 +1,6 @@
 //! `scan`: reads a range as a stream, in bounded memory.
 
-use crate::commands::times::revision_at;
+use crate::commands::revisions::times::revision_at;
 use crate::connection::connect;
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;

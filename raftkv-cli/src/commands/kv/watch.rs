@@ -1,6 +1,6 @@
 //! `watch`: prints changes of keys as they happen.
 
-use crate::commands::times::revision_at;
+use crate::commands::revisions::times::revision_at;
 use crate::connection::connect;
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;

@@ -1,6 +1,7 @@
 //! `export`: writes all keys, or the keys with a prefix, to a file at one revision.
 
-use crate::commands::times::revision_at;
+use crate::commands::revisions::hold::Hold;
+use crate::commands::revisions::times::revision_at;
 use crate::connection::connect;
 use crate::connection::globals::Globals;
 use crate::etcd::copy_out::copy_out;
@@ -15,7 +16,7 @@ use crate::process::interrupt;
 use clap::Args;
 use client::internal::atomic_file::AtomicFile;
 use client::internal::formats::counted;
-use client::{Range, Scan, ScanStream};
+use client::{Level, Range, Scan, ScanStream};
 use indicatif::{ProgressBar, ProgressState, ProgressStyle};
 use std::ffi::OsString;
 use std::fmt;
@@ -45,7 +46,7 @@ const FILE_OPTIONS: [&str; 7] = ["file", "format", "strip_prefix", "rev", "at", 
 /// contain only letters, digits and _-./:@ (a shell accepts only letters, digits and _). Otherwise nothing
 /// is written, and the exit code is 2. The cluster's own keys under .raftkv/ are omitted.
 ///
-/// An export that is in progress continues even if its revision is compacted: the node keeps the
+/// Automatic compaction normally waits for an export. If its revision is compacted, the node keeps the
 /// data that is still to be read, for up to an hour.
 ///
 /// --to-etcd copies keys and leases to a running etcd, and then compares both sides.
@@ -104,7 +105,7 @@ pub(crate) async fn run(mut arguments: ExportArguments, globals: &Globals) -> Re
             Etcd::connect(endpoints, &arguments.etcd, globals.timeout, "raftkv-cli export --to-etcd ENDPOINT").await?;
         return copy_out(client, etcd, range).await?.print(globals.output, true);
     }
-    let mut scan = Scan::new(range).level(arguments.level.level()?);
+    let mut scan = Scan::new(range.clone()).level(arguments.level.level()?);
     if let Some(revision) = arguments.level.at_least_rev {
         scan = scan.at_least_revision(revision);
     }
@@ -112,24 +113,33 @@ pub(crate) async fn run(mut arguments: ExportArguments, globals: &Globals) -> Re
         scan = scan.at_revision(revision);
     }
     let scan = client.scan(scan).await.map_err(|error| Failure::of_read(&error, "--rev"))?;
+    let revision = scan.revision();
     let export = Export { scan, encoder: Encoder::new(arguments.format.unwrap_or_default()), stripped_bytes };
-    if arguments.file == Path::new("-") {
+    let writing = write_out(export, &arguments.file, arguments.format);
+    // A stale export must work without a leader, and a hold needs one.
+    if matches!(arguments.level.level()?, Level::Stale { .. }) {
+        writing.await
+    } else {
+        Hold::during(&client, range, revision, writing).await
+    }
+}
+
+async fn write_out(export: Export, file: &Path, format: Option<ExportFormat>) -> Result<(), Failure> {
+    if file == Path::new("-") {
         let mut output = Output::escaping();
         export.write(&ProgressBar::hidden(), |text| output.write(|out| out.write_all(text))).await?;
         return output.finish();
     }
-    if let (None, Some(named @ (FileFormat::Csv | FileFormat::Env))) =
-        (arguments.format, FileFormat::of_path(&arguments.file))
-    {
+    if let (None, Some(named @ (FileFormat::Csv | FileFormat::Env))) = (format, FileFormat::of_path(file)) {
         print_stderr(&format!("warning: the file gets NDJSON despite its name; add --format {named} to change that"));
     }
     let (exported, revision) = tokio::select! {
-        outcome = to_file(&arguments.file, export) => outcome?,
+        outcome = to_file(file, export) => outcome?,
         // Dropping the future removes the unfinished file. Without this handler, the signal would
         // terminate the process first.
         Ok(()) = interrupt::interrupted() => return Err(Failure::new(Code::Interrupted, "interrupted; no file was written")),
     };
-    let shown = arguments.file.display();
+    let shown = file.display();
     print_stderr(&format!("{} at revision {revision} exported to {shown}", counted(exported, "pair")));
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! `diff`: shows what has changed since an earlier time.
 
 use super::differences::{Differences, WhenArguments, change};
+use crate::commands::revisions::hold::Hold;
 use crate::connection::connect;
 use crate::connection::globals::{Format, Globals};
 use crate::failure::Failure;
@@ -44,7 +45,12 @@ pub(crate) struct DiffArguments {
 
 pub(crate) async fn run(arguments: DiffArguments, globals: &Globals) -> Result<(), Failure> {
     let client = connect::client(globals)?;
-    let mut differences = Differences::since(&client, &arguments.keys, &arguments.when).await?;
+    let differences = Differences::since(&client, &arguments.keys, &arguments.when).await?;
+    Hold::during(&client, differences.range.clone(), differences.revisions().0, print(differences, &arguments, globals))
+        .await
+}
+
+async fn print(mut differences: Differences, arguments: &DiffArguments, globals: &Globals) -> Result<(), Failure> {
     let (mut output, mut is_empty) = (Output::escaping(), true);
     let parts = if arguments.keys_only { Parts::KeyOnly } else { Parts::KeyAndValue };
     while let Some(difference) = differences.next().await? {

@@ -1,6 +1,6 @@
 //! Merges the scans of a range at two revisions into the keys that differ, in bounded memory.
 
-use crate::commands::times::revision_at;
+use crate::commands::revisions::times::revision_at;
 use crate::failure::Failure;
 use crate::options::KeysArguments;
 use clap::Args;
@@ -23,7 +23,7 @@ pub(super) struct WhenArguments {
 
 /// The differences between two revisions, in key order.
 pub(super) struct Differences {
-    range: Range,
+    pub(super) range: Range,
     then: Side,
     now: Side,
 }
@@ -50,9 +50,9 @@ impl Differences {
     }
 
     /// Starts the same comparison again.
-    pub(super) async fn restart(self, client: &Client) -> Result<Differences, Failure> {
+    pub(super) async fn restart(&self, client: &Client) -> Result<Differences, Failure> {
         let (then, now) = self.revisions();
-        Differences::open(client, self.range, then, Some(now)).await
+        Differences::open(client, self.range.clone(), then, Some(now)).await
     }
 
     /// The earlier and the later revision.

@@ -2,5 +2,6 @@
 
 pub(crate) mod diff;
 mod differences;
+mod preflight;
 pub(crate) mod rollback;
 mod steps;

@@ -4,7 +4,9 @@
 //! writes exactly what the summary has counted, without keeping the keys in memory.
 
 use super::differences::{Differences, WhenArguments, change};
+use super::preflight::Preflight;
 use super::steps::{Limits, Steps, Written};
+use crate::commands::revisions::hold::Hold;
 use crate::connection::connect;
 use crate::connection::globals::{Format, Globals};
 use crate::connection::settings::same_connection;
@@ -36,6 +38,9 @@ const DISPLAY_WIDTH_MAX: usize = 68;
 /// The keys are restored at one revision if they fit into a transaction, which holds 512 keys by default.
 /// Otherwise they are restored in steps, and other clients may see a part of them restored. After an
 /// interruption, the same command with the --rev that it has printed restores the rest.
+///
+/// The command first checks permissions, quotas and free space. It keeps its revision from being compacted
+/// automatically until it has succeeded, or for an hour after a failure or a dry run.
 #[derive(Debug, Args)]
 #[command(after_help = r#"Examples:
   raftkv-cli rollback --prefix config/ --at 10m
@@ -52,9 +57,12 @@ pub(crate) struct RollbackArguments {
     #[arg(long, short)]
     yes: bool,
 
-    /// Print the summary, and change nothing
+    /// Print the summary and run the checks, but change no key
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
+    /// Begin even if the values would not fit into the free space without compression
+    #[arg(long)]
+    skip_space_check: bool,
 }
 
 /// What a rollback would do.
@@ -77,21 +85,57 @@ pub(crate) async fn run(arguments: RollbackArguments, globals: &Globals) -> Resu
 }
 
 async fn roll_back(client: &Client, arguments: &RollbackArguments, globals: &Globals) -> Result<(), Failure> {
+    let differences = Differences::since(client, &arguments.keys, &arguments.when).await?;
+    let (revision, _) = differences.revisions();
+    let mut hold = match Hold::for_rollback(client, &differences.range, revision, arguments.yes).await {
+        Err(Error::Unsupported { .. }) => {
+            print_stderr(
+                "warning: until all members are upgraded, a rollback can run out of space and lose its history",
+            );
+            return check_and_write(client, differences, None, arguments, globals).await;
+        }
+        hold => hold?,
+    };
+    let outcome = check_and_write(client, differences, Some(&mut hold), arguments, globals).await;
+    if outcome.is_ok() && !arguments.dry_run {
+        hold.release().await;
+    } else {
+        let limit = if hold.is_firm() { "" } else { ", unless the store is full" };
+        print_stderr(&format!("revision {revision} is kept from automatic compaction for an hour{limit}"));
+    }
+    outcome
+}
+
+async fn check_and_write(
+    client: &Client,
+    mut differences: Differences,
+    hold: Option<&mut Hold>,
+    arguments: &RollbackArguments,
+    globals: &Globals,
+) -> Result<(), Failure> {
     let limits = Limits::of(client).await?;
-    let mut differences = Differences::since(client, &arguments.keys, &arguments.when).await?;
-    let mut summary = Summary::read(&mut differences, limits).await?;
+    let mut preflight = Preflight::begin(client, &differences.range).await?;
+    let mut summary = Summary::read(&mut differences, limits, &mut preflight).await?;
     let (then, now) = differences.revisions();
     summary.print(then);
+    preflight.check_permissions().await?;
+    preflight.check_quotas()?;
+    if !arguments.skip_space_check {
+        preflight.check_space(then)?;
+    }
     let mut written = Written::default();
     if !arguments.dry_run && summary.keys() > 0 {
         if !arguments.yes {
             confirm(globals)?;
+            if let Some(hold) = hold {
+                *hold = Hold::for_rollback(client, &differences.range, then, true).await?;
+            }
         }
         let result = match write_whole(client, summary.whole.take()).await? {
             Some(written) => Ok(written),
             None => {
                 interrupt::listen()?;
-                Steps::new(client, limits, summary.keys()).run(differences.restart(client).await?).await
+                Steps::new(client, limits, summary.keys()).run(&differences, preflight.has_quotas()).await
             }
         };
         // An operator who interrupts a rollback probably wants to undo it.
@@ -147,7 +191,11 @@ async fn write_whole(client: &Client, whole: Option<Vec<Difference>>) -> Result<
 
 impl Summary {
     /// Counts the differences, and prints the first ones.
-    async fn read(differences: &mut Differences, limits: Limits) -> Result<Summary, Failure> {
+    async fn read(
+        differences: &mut Differences,
+        limits: Limits,
+        preflight: &mut Preflight,
+    ) -> Result<Summary, Failure> {
         let mut summary = Summary { whole: Some(Vec::new()), ..Summary::default() };
         while let Some(difference) = differences.next().await? {
             let (action, count) = match change(&difference) {
@@ -161,6 +209,7 @@ impl Summary {
                 print_stderr(&format!("  {action:7}{}", printable(&difference.key, DISPLAY_WIDTH_MAX)));
             }
             if !difference.has_lease() {
+                preflight.add(&difference).await?;
                 summary.bytes = summary.bytes.saturating_add(difference.transaction_bytes());
                 let fits = limits.allow(summary.keys(), summary.bytes);
                 summary.whole = summary.whole.filter(|_| fits);

@@ -71,17 +71,15 @@ impl Steps {
         Steps { client: client.clone(), limits, running: JoinSet::new(), written: Written::default(), bar }
     }
 
-    /// After a failure or Ctrl-C, waits for the transactions in progress, so that their keys are counted.
-    pub(super) async fn run(mut self, mut differences: Differences) -> Result<Written, Failure> {
-        let mut result = self.send_all(&mut differences).await;
-        while !self.running.is_empty() {
-            result = match (result, self.finish_one().await) {
-                // A rejected step must not hide that another step may have been applied.
-                (Err(first), Err(next)) if (first.code, next.code) == (Code::Unavailable, Code::OutcomeUnknown) => {
-                    Err(next)
-                }
-                (first, next) => first.and(next),
-            };
+    /// With `shrinks_first`, the keys that free a part of a quota are restored before those that need it.
+    pub(super) async fn run(mut self, differences: &Differences, shrinks_first: bool) -> Result<Written, Failure> {
+        let is_first = |difference: &Difference| !shrinks_first || difference.growth().1 < 0;
+        // An open scan keeps its rows even if a client compacts the history, so both passes begin before any write.
+        let first = differences.restart(&self.client).await?;
+        let second = if shrinks_first { Some(differences.restart(&self.client).await?) } else { None };
+        let mut result = self.pass(first, is_first).await;
+        if let Some(second) = second.filter(|_| result.is_ok()) {
+            result = self.pass(second, |difference| !is_first(difference)).await;
         }
         let Err(failure) = result else { return Ok(self.written) };
         let (then, _) = differences.revisions();
@@ -97,13 +95,32 @@ impl Steps {
         })
     }
 
-    async fn send_all(&mut self, differences: &mut Differences) -> Result<(), Failure> {
+    /// After a failure or Ctrl-C, waits for the transactions in progress, so that their keys are counted.
+    async fn pass(&mut self, differences: Differences, is_due: impl Fn(&Difference) -> bool) -> Result<(), Failure> {
+        let mut result = self.send_all(differences, is_due).await;
+        while !self.running.is_empty() {
+            result = match (result, self.finish_one().await) {
+                // A rejected step must not hide that another step may have been applied.
+                (Err(first), Err(next)) if (first.code, next.code) == (Code::Unavailable, Code::OutcomeUnknown) => {
+                    Err(next)
+                }
+                (first, next) => first.and(next),
+            };
+        }
+        result
+    }
+
+    async fn send_all(
+        &mut self,
+        mut differences: Differences,
+        is_due: impl Fn(&Difference) -> bool,
+    ) -> Result<(), Failure> {
         let (mut step, mut bytes) = (Vec::new(), 0);
         while let Some(difference) = differences.next().await? {
             if interrupt::is_interrupted() {
                 return Err(Failure::new(Code::Interrupted, "interrupted"));
             }
-            if difference.has_lease() {
+            if difference.has_lease() || !is_due(&difference) {
                 continue;
             }
             bytes += difference.transaction_bytes();
@@ -113,7 +130,7 @@ impl Steps {
             }
             step.push(difference.detached());
         }
-        self.send(step).await
+        if step.is_empty() { Ok(()) } else { self.send(step).await }
     }
 
     async fn send(&mut self, step: Vec<Difference>) -> Result<(), Failure> {

@@ -8,16 +8,21 @@ use super::destination::Destination;
 use super::names::BackupName;
 use anyhow::Context;
 use backup::ReadError;
-use backup::internal::{SEALED_BYTES_MAX, seal, unseal};
+use backup::internal::{Lineage, SEALED_BYTES_MAX, seal, unseal};
 use bytes::Bytes;
 use prost::Message;
-use protocol::internal::operations::{LogEntries, LogEntry, LogPlace};
+use protocol::internal::operations::{LogEntries, LogPlace};
+use raft::{Entry, LogIndex};
 use serde::{Deserialize, Serialize};
 use std::io::Read;
+use std::ops::RangeInclusive;
 use std::path::Path;
 
+/// Heads have a constant length, because a head may be replaced after a reader has asked S3 for its length.
+const HEAD_BYTES: usize = 640;
+
 /// How far a chain reaches. Times are milliseconds since 1970.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::commands) struct Head {
     /// The full backup has no write after this time.
     pub(in crate::commands) from_ms: u64,
@@ -35,6 +40,14 @@ pub(in crate::commands) struct Head {
     pub(in crate::commands) revision: u64,
     /// A hash of the keys to which the files are encrypted.
     pub(super) recipients: u64,
+    #[serde(default)]
+    pub(super) lineage: Lineage,
+    /// The largest disagreement between the clocks of the backup process and a node, or zero.
+    #[serde(default)]
+    pub(super) skew_ms: u64,
+    /// The last entry when those clocks have last disagreed.
+    #[serde(default)]
+    pub(super) skew_index: u64,
 }
 
 impl Head {
@@ -50,18 +63,24 @@ impl Head {
     /// The head is never encrypted, because a follower has no secret key and must be able to resume.
     pub(super) fn write(&self, destination: &Destination, backup: &BackupName) -> anyhow::Result<()> {
         let name = backup.head();
-        let file = seal(&name, &serde_json::to_vec(self)?, None)?;
+        let file = seal(&name, format!("{:HEAD_BYTES$}", serde_json::to_string(self)?).as_bytes(), None)?;
         destination.put(&name, file).with_context(|| format!("cannot store {name}"))
     }
 }
 
 pub(in crate::commands) fn read_changes(
     destination: &Destination,
-    name: &str,
+    backup: &BackupName,
+    indexes: &RangeInclusive<u64>,
     identity: Option<&Path>,
-) -> Result<Vec<LogEntry>, ReadError> {
-    let body = Bytes::from(read_sealed(destination, name, identity)?);
-    Ok(LogEntries::decode(body).map_err(|_| ReadError::Newer)?.entries)
+) -> Result<Vec<Entry>, ReadError> {
+    let body = Bytes::from(read_sealed(destination, &backup.changes(indexes), identity)?);
+    let entries = LogEntries::decode(body).map_err(|_| ReadError::Newer)?.entries;
+    entries
+        .into_iter()
+        .zip(indexes.clone())
+        .map(|(entry, index)| entry.into_entry(LogIndex(index)).ok_or(ReadError::Newer))
+        .collect()
 }
 
 fn read_sealed(destination: &Destination, name: &str, identity: Option<&Path>) -> Result<Vec<u8>, ReadError> {

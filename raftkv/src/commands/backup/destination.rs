@@ -15,6 +15,7 @@ use transport::NewFolder;
 const UNFINISHED: &str = ".raftkv-backup-";
 /// The same for a file of changes, which is written without the lock on the directory.
 const UNFINISHED_CHANGES: &str = ".raftkv-changes-";
+const READS_AT_ONCE: usize = 4;
 
 /// The directory or bucket that stores backups. Its methods block, and must be called in the
 /// context of a Tokio runtime.
@@ -49,7 +50,7 @@ impl Destination {
     /// Removes what an interrupted follower has left. Another follower only has to repeat its step.
     pub(super) fn remove_unfinished_changes(&self) -> anyhow::Result<()> {
         let Destination::Folder { .. } = self else { return Ok(()) };
-        self.list()?.iter().filter(|name| name.starts_with(UNFINISHED_CHANGES)).try_for_each(|name| self.remove(name))
+        self.list(UNFINISHED_CHANGES)?.iter().try_for_each(|name| self.remove(name))
     }
 
     fn folder(path: PathBuf) -> anyhow::Result<Destination> {
@@ -59,7 +60,7 @@ impl Destination {
         // killed.
         let is_locked = lock.lock().is_ok();
         let folder = Destination::Folder { path, _exclusive: Some((lock, new)) };
-        for name in folder.list()?.iter().filter(|name| is_locked && name.starts_with(UNFINISHED)) {
+        for name in folder.list(UNFINISHED)?.iter().filter(|_| is_locked) {
             folder.remove(name)?;
         }
         Ok(folder)
@@ -115,18 +116,25 @@ impl Destination {
         }
     }
 
-    pub(in crate::commands) fn list(&self) -> anyhow::Result<Vec<String>> {
+    /// Returns the names that begin with this text.
+    pub(super) fn list(&self, start: &str) -> anyhow::Result<Vec<String>> {
         match self {
             Destination::Folder { path, .. } => {
-                fs::read_dir(path)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+                let names =
+                    fs::read_dir(path)?.map(|entry| anyhow::Ok(entry?.file_name().to_string_lossy().into_owned()));
+                names.filter(|name| name.as_ref().map_or(true, |name| name.starts_with(start))).collect()
             }
-            Destination::Bucket(bucket) => bucket.list(),
+            Destination::Bucket(bucket) => bucket.list(start),
         }
     }
 
     pub(super) fn remove(&self, name: &str) -> anyhow::Result<()> {
         match self {
-            Destination::Folder { path, .. } => fs::remove_file(path.join(name)).map_err(anyhow::Error::from),
+            Destination::Folder { path, .. } => match fs::remove_file(path.join(name)) {
+                // Another backup process has removed the file.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                removed => removed.map_err(anyhow::Error::from),
+            },
             Destination::Bucket(bucket) => bucket.remove(name),
         }
         .with_context(|| format!("cannot remove {name}"))
@@ -135,6 +143,25 @@ impl Destination {
 
 pub(super) fn wait<T>(future: impl Future<Output = T>) -> T {
     Handle::current().block_on(future)
+}
+
+/// Reads a few files at a time, because each takes a round trip to an S3 server. The results keep their order.
+pub(in crate::commands) fn concurrently<F: Sync, T: Send>(
+    files: Vec<F>,
+    read: impl Fn(&F) -> T + Sync,
+) -> impl Iterator<Item = T> {
+    let runtime = Handle::try_current().ok();
+    let read = move |file: &F| {
+        let _context = runtime.as_ref().map(Handle::enter);
+        read(file)
+    };
+    (0..files.len()).step_by(READS_AT_ONCE).flat_map(move |first| {
+        std::thread::scope(|scope| {
+            let threads: Vec<_> =
+                files[first..].iter().take(READS_AT_ONCE).map(|file| scope.spawn(|| read(file))).collect();
+            threads.into_iter().map(|thread| thread.join().expect("reading a file does not panic")).collect::<Vec<T>>()
+        })
+    })
 }
 
 /// A file that is being written.

@@ -29,18 +29,21 @@ impl FullBackup<'_> {
     /// Stores the backup, and tells the cluster. Each attempt calls `opened` before it stores anything.
     pub(super) fn store(
         &self,
+        mut addresses: Vec<String>,
         destination: &mut Destination,
         mut opened: impl FnMut(&BackupName) -> anyhow::Result<()>,
     ) -> Result<BackupName, Failure> {
         let FullBackup { client, to, check, .. } = *self;
         let mut attempt = 1;
         let (name, hash) = loop {
-            let mut download = wait(Download::open(client, SnapshotOptions { stale: false, check: true }))?;
+            let mut download =
+                wait(Download::open_at(client, &addresses, SnapshotOptions { stale: false, check: true }))?;
             let stored = self.copy(&mut download, destination, &mut opened);
             wait(download.close());
             match stored {
                 Err(error) if error.is::<client::Error>() && attempt < ATTEMPTS_MAX => {
-                    tell(&format!("{error}; restarting the download"))
+                    tell(&format!("{error}; restarting the download"));
+                    addresses.rotate_left(1);
                 }
                 Err(error) if destination.drop_checksums_after(&error) => {
                     tell(&format!("{}; retrying without checksums, which some S3 servers reject", with_causes(&error)))
@@ -54,7 +57,9 @@ impl FullBackup<'_> {
         if check {
             let (file, mut stored) = (name.full(), Hashing(Xxh3::new(), io::sink()));
             let read = destination.reader(&file).and_then(|mut reader| io::copy(&mut reader, &mut stored));
-            read.with_context(|| format!("cannot read {file} back to verify it; nothing was removed"))?;
+            // If the file stayed, a later run would count it as a good backup.
+            let read = read.inspect_err(|_| drop(destination.remove(&file)));
+            read.with_context(|| format!("cannot read {file} back to verify it; no older backup was removed"))?;
             if stored.0.digest128() != hash {
                 destination.remove(&file)?;
                 return Err(Failure::new(
@@ -63,7 +68,7 @@ impl FullBackup<'_> {
                 ));
             }
         }
-        wait(client.record_backup());
+        wait(client.record_backup_at(addresses));
         writeln!(io::stdout(), "{}/{}", to.trim_end_matches('/'), name.full())?;
         Ok(name)
     }
@@ -90,10 +95,13 @@ impl FullBackup<'_> {
             anyhow::Ok(())
         };
         let written = match self.recipients {
-            Some(recipients) => recipients.encrypt(&mut out).map_err(Into::into).and_then(|mut encrypted| {
-                copy(&mut encrypted)?;
-                Ok(encrypted.finish().map(drop)?)
-            }),
+            Some(recipients) => recipients
+                .encrypt_with_lineage(header.lineage(), &mut out)
+                .map_err(Into::into)
+                .and_then(|mut encrypted| {
+                    copy(&mut encrypted)?;
+                    Ok(encrypted.finish().map(drop)?)
+                }),
             None => copy(&mut out),
         };
         let Hashing(hash, upload) = out;

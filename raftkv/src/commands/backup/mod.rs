@@ -3,14 +3,16 @@
 //! Older backups are removed only after the new backup has passed two checks: the node has read every row
 //! of the backup, and this command has read the stored copy back.
 
+pub(super) mod catalog;
 pub(super) mod chain;
 pub(super) mod destination;
 mod environment;
 mod follow;
 mod full;
+pub(super) mod inventory;
+pub(crate) mod list;
 mod location;
 pub(super) mod names;
-mod retention;
 mod s3;
 
 use super::node::{self, NodeArguments};
@@ -90,6 +92,10 @@ impl Arguments {
         self.check || self.keep.is_some()
     }
 
+    fn destination(&self) -> anyhow::Result<Destination> {
+        Destination::open_shared(&self.to, self.instance_role)
+    }
+
     fn full_interval(&self) -> Duration {
         self.full_every.unwrap_or(FULL_INTERVAL_DEFAULT)
     }
@@ -106,14 +112,14 @@ pub(crate) fn run(arguments: Arguments, matches: &ArgMatches) -> Result<(), Fail
     let client = client(&arguments)?;
     let unusable = |cause: anyhow::Error| Failure::new(USAGE, cause.context(format!("cannot use {to}")));
     if arguments.follow {
-        let destination = Destination::open_shared(to, arguments.instance_role).map_err(unusable)?;
+        let destination = arguments.destination().map_err(unusable)?;
         let _new = destination.create_folder().map_err(unusable)?;
         return follow::run(arguments, client, destination);
     }
     let mut destination = Destination::open(to, arguments.instance_role).map_err(unusable)?;
     let backup = FullBackup { client: &client, to, recipients: recipients.as_ref(), check: arguments.checks() };
-    let name = backup.store(&mut destination, |_| Ok(()))?;
-    Ok(arguments.keep.map_or(Ok(()), |keep| retention::remove_old(&destination, &name, keep.get()))?)
+    let name = backup.store(client.configured_endpoints(), &mut destination, |_| Ok(()))?;
+    Ok(arguments.keep.map_or(Ok(()), |keep| inventory::remove_expired(&destination, &name, keep.get()))?)
 }
 
 /// Rejects options on the command line that would have no effect. clap's own conflicts would also

@@ -75,7 +75,7 @@ impl BackupName {
         format!("{}.{:012}-{:012}.changes{}", self.stem(), indexes.start(), indexes.end(), self.suffix())
     }
 
-    fn stem(&self) -> String {
+    pub(in crate::commands) fn stem(&self) -> String {
         format!("{}_{}_{}", self.cluster, self.time, self.revision)
     }
 
@@ -85,7 +85,7 @@ impl BackupName {
 }
 
 /// The files that a destination has of one backup.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(in crate::commands) struct Stored {
     pub(in crate::commands) name: BackupName,
     pub(in crate::commands) has_full: bool,
@@ -111,9 +111,13 @@ impl Stored {
         files.chunk_by(|(one, _), (other, _)| one.stem() == other.stem()).map(of_backup).collect()
     }
 
-    /// Returns the names of the files, in an order in which an interrupted removal leaves no incomplete chain.
+    /// Returns the names of the files. The head comes last, so that the rest of an interrupted removal keeps its history.
     pub(super) fn files(&self) -> impl Iterator<Item = String> {
-        let first = [self.has_head.then(|| self.name.head()), self.has_full.then(|| self.name.full())];
-        first.into_iter().flatten().chain(self.changes.iter().rev().map(|indexes| self.name.changes(indexes)))
+        let changes = self.changes.iter().rev().map(|indexes| self.name.changes(indexes));
+        self.has_full
+            .then(|| self.name.full())
+            .into_iter()
+            .chain(changes)
+            .chain(self.has_head.then(|| self.name.head()))
     }
 }

@@ -9,11 +9,11 @@ mod point_in_time;
 mod source;
 
 use super::init::BootstrapArguments;
-use super::{Failure, progress_bar, runtime, tell};
+use super::{Failure, runtime, tell};
 use anyhow::{Context, anyhow};
 use backup::Contents;
 use client::internal::formats::counted;
-use indicatif::ProgressBar;
+use indicatif::{ProgressBar, ProgressFinish};
 use new_start::NewStartArguments;
 use old_ca::OldCa;
 use raft::{HardState, LogPosition, Membership, NodeId};
@@ -22,7 +22,7 @@ use raftkv::config::ClusterConfig;
 use raftkv::internal::RecordedSettings;
 use raftkv::provision::ClusterSettings;
 use replica::internal::exit::{UNSAFE, USAGE};
-use source::Source;
+use source::{Selection, Source};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -57,16 +57,8 @@ pub(crate) struct Arguments {
     /// A file from `raftkv backup`, `raftkv-cli snapshot save`, or `etcdctl snapshot save` against a
     /// raftkv node. For a directory or s3://BUCKET/PREFIX, the newest backup in it, with all its changes
     file: PathBuf,
-    /// Restore the cluster as it was at this time, from the files of `raftkv backup --follow`: 10m,
-    /// "2 hours ago", 14:05, "2026-12-29 14:05", or RFC 3339
-    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
-    at: Option<String>,
-    /// For S3: use the role of this machine or container instead of access keys
-    #[arg(long)]
-    instance_role: bool,
-    /// For an encrypted backup: the file that contains the secret key, as written by age-keygen
-    #[arg(long, value_name = "FILE")]
-    identity: Option<PathBuf>,
+    #[command(flatten)]
+    selection: Selection,
     /// Keep the old cluster's name and its CA, which is in this directory, so that clients need no
     /// new files. All old members must be stopped
     #[arg(long, value_name = "DIR", conflicts_with_all = ["cluster", "algorithm"])]
@@ -96,9 +88,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let (file, BootstrapArguments { dir: out, nodes, .. }) = (&arguments.file, &arguments.founding);
     let runtime = file.to_string_lossy().starts_with("s3://").then(runtime).transpose()?;
     let _context = runtime.as_ref().map(tokio::runtime::Runtime::enter);
-    let source = Source::choose(file, arguments.at.as_deref(), arguments.identity.as_deref(), arguments.instance_role)?;
-    let reader = source.open()?;
-    let mut contents = reader.header().contents.clone();
+    let source = Source::choose(file, &arguments.selection)?;
+    let contents = source.contents()?;
     if !arguments.trust_clock {
         check_clock(&contents.created)?;
     }
@@ -131,13 +122,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let directory = directory.map_err(|error| Failure::new(USAGE, error))?;
 
     let unpacked = directory.unfinished().join(UNPACKED);
-    fs::create_dir(&unpacked).with_context(|| format!("cannot create {}", unpacked.display()))?;
-    let bar = progress_bar(reader.header().file_bytes());
-    reader.unpack(&unpacked, |bytes| bar.set_position(bytes)).map_err(|cause| source.unreadable(&cause))?;
-    source.advance(&unpacked, &mut contents, &bar)?;
-    bar.set_message("checking");
+    let known = source.known_revision();
+    let contents = source.unpack(&unpacked)?;
+    let bar = ProgressBar::new_spinner().with_message("checking").with_finish(ProgressFinish::AndClear);
+    bar.tick();
     let ids = (old_ca.as_ref().map_or(1, |ca| ca.first_id().0)..).map(NodeId);
-    let prepared = prepare(&unpacked, &cluster, file, &arguments.start, |old| match &old_ca {
+    let prepared = prepare(&unpacked, &cluster, file, &arguments.start, known, |old| match &old_ca {
         Some(ca) => ca.succeed(old, &old_addresses, &directory.unfinished(), nodes),
         None => Ok(Membership::new(ids.clone().take(nodes.len()))),
     })?;
@@ -165,13 +155,11 @@ pub(super) fn as_single_node(
     folder: &Path,
 ) -> Result<(), Failure> {
     let source = if file.is_dir() {
-        Source::choose(file, None, secret_key, false)?
+        Source::choose(file, &Selection { identity: secret_key.map(Path::to_owned), ..Selection::default() })?
     } else {
-        Source::File { path: file, identity: secret_key }
+        Source::file(file, secret_key)?
     };
-    let reader = source.open()?;
-    let mut contents = reader.header().contents.clone();
-    let cluster = contents.cluster.clone();
+    let cluster = source.contents()?.cluster;
     if cluster == identity.cluster {
         let cause = anyhow!(
             "the backup is from cluster {cluster}, and a restored cluster needs another name and CA; delete the \
@@ -180,11 +168,9 @@ pub(super) fn as_single_node(
         return Err(Failure::new(USAGE, cause));
     }
     let unpacked = folder.join(UNPACKED);
-    fs::create_dir(&unpacked).with_context(|| format!("cannot create {}", unpacked.display()))?;
-    reader.unpack(&unpacked, |_| {}).map_err(|cause| source.unreadable(&cause))?;
-    source.advance(&unpacked, &mut contents, &ProgressBar::hidden())?;
-    let Contents { revision, created, .. } = contents;
-    let prepared = prepare(&unpacked, &identity.cluster, file, start, |_| Ok(Membership::new([identity.node])))?;
+    let known = source.known_revision();
+    let Contents { revision, created, .. } = source.unpack(&unpacked)?;
+    let prepared = prepare(&unpacked, &identity.cluster, file, start, known, |_| Ok(Membership::new([identity.node])))?;
     write_data(&folder.join("data"), identity, &unpacked, prepared.position)?;
     fs::remove_dir_all(&unpacked)?;
     let keys = counted(prepared.keys, "key");
@@ -222,6 +208,7 @@ fn print_summary(contents: &Contents, cluster: &str, prepared: &Prepared, argume
     if arguments.ca_dir.is_some() {
         tell(
             "The CA is the same, so clients keep their files. Access that was withdrawn after the backup is valid again.\n\
+             A watch that has seen later changes ends with a compaction error, and must read its keys again.\n\
              Delete the data of the old members: this cluster rejects them, but clients would still trust them.",
         );
     } else {
@@ -260,6 +247,7 @@ fn prepare(
     cluster: &str,
     file: &Path,
     start: &NewStartArguments,
+    known_revision: u64,
     members_after: impl FnOnce(&Membership) -> Result<Membership, Failure>,
 ) -> Result<Prepared, Failure> {
     let unusable = |source| StartError::Store(StoreError::State { path: file.to_owned(), source });
@@ -270,8 +258,11 @@ fn prepare(
     let is_other_root = |user: &&str| access.is_on() && access.is_root(user) && !access.is_root("admin");
     let other_roots = access.users().map(|(user, _)| user).filter(is_other_root).map(str::to_owned).collect();
     let was_audited = AuditSettings::of(machine.membership()).is_some_and(|audit| audit.is_on());
-    let start = start.after(machine.applied(), cluster, members_after(machine.membership())?);
+    let mut start = start.after(machine.applied(), cluster, members_after(machine.membership())?);
+    start.margin += known_revision.saturating_sub(machine.revision());
+    let reader = machine.reader();
     let revision = machine.start_anew(&start).map_err(unusable)?;
+    reader.drop_compacted().map_err(unusable)?;
     Ok(Prepared { position: start.position, revision, keys, other_roots, was_audited })
 }
 

@@ -1,333 +1,278 @@
-//! Chooses a backup in a destination, and applies its changes up to a time
-//! (`docs/decisions/0036-continuous-backup.md`).
-//!
-//! The changes are log entries, so the state machine reproduces the cluster exactly. A restore never continues
-//! behind a file that it cannot read.
+//! Restores a state from a destination. It tries each backup that the catalog suggests, and explains a failure.
 
-use crate::commands::backup::chain::{Head, read_changes};
-use crate::commands::backup::destination::Destination;
-use crate::commands::backup::names::Stored;
-use crate::commands::{Failure, tell};
-use anyhow::anyhow;
-use backup::{ReadError, Reader};
-use indicatif::ProgressBar;
-use protocol::internal::formats::{Zone, parse_moment, unix_milliseconds};
-use protocol::internal::operations::LogEntry;
-use raft::{Entry, LogIndex};
-use replica::internal::exit::{CORRUPTION, ExitStatus, OTHER, USAGE};
-use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
+use super::source::Selection;
+use crate::commands::backup::catalog::replay::{Obstacle, Replayed};
+use crate::commands::backup::catalog::{Backup, Catalog, History, Period};
+use crate::commands::backup::chain::read_changes;
+use crate::commands::backup::destination::{Destination, concurrently};
+use crate::commands::backup::list::{self, inaccessible, title};
+use crate::commands::backup::names::{BackupName, Stored};
+use crate::commands::{Failure, progress_bar, tell};
+use anyhow::{Context, anyhow};
+use backup::{Contents, ReadError, Reader};
+use indicatif::ProgressStyle;
+use protocol::internal::formats::{Zone, date, parse_moment, unix_milliseconds};
+use replica::internal::exit::{CORRUPTION, OTHER, UNSAFE, USAGE};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
-use storage::state::StateMachine;
-
-/// The files that are read at once, because each takes a round trip to an S3 server.
-const FILES_AT_ONCE: usize = 4;
+use storage::internal::{ReplayError, Stop};
+use storage::state::{RocksEngine, RocksOptions, StateError, StateMachine};
 
 pub(super) const WITHOUT_CHANGES: &str =
     "Restoring only this full backup. To apply its changes too, name its directory or bucket, or add --at.";
 
-/// A full backup, and the time up to which its changes are applied.
+/// A state in a destination, and the backups that may lead to it.
 pub(super) struct PointInTime {
     destination: Destination,
-    chosen: Candidate,
-    /// `None` means the end of the chain.
-    at_ms: Option<u64>,
-    /// The end of the previous chain.
-    earlier_ms: Option<u64>,
-    /// The start of the next chain.
-    later_ms: Option<u64>,
+    /// At least one, best first.
+    candidates: Vec<Backup>,
+    stop: Stop,
+    /// What the same history can restore.
+    periods: Vec<Period>,
+    /// The highest revision that the destination has of this cluster.
+    pub(super) known_revision: u64,
     identity: Option<PathBuf>,
     zone: Zone,
 }
 
-struct Candidate {
-    stored: Stored,
-    /// `None` for a backup without changes, and the cause if the head cannot be read.
-    head: Option<Result<Head, String>>,
-}
-
-impl Candidate {
-    fn head(&self) -> Option<&Head> {
-        self.head.as_ref()?.as_ref().ok()
-    }
-
-    fn first_ms(&self) -> u64 {
-        self.head().map_or(self.stored.name.time_ms(), |head| head.from_ms)
-    }
-
-    fn last_ms(&self) -> u64 {
-        self.head().map_or(self.stored.name.time_ms(), |head| head.through_ms)
-    }
-
-    fn last_revision(&self) -> u64 {
-        self.head().map_or(self.stored.name.revision, |head| head.revision)
-    }
-}
-
 impl PointInTime {
     /// `source` is a destination, or a full backup in it.
-    pub(super) fn choose(
-        source: &str,
-        at: Option<&str>,
-        identity: Option<&Path>,
-        with_role: bool,
-    ) -> Result<PointInTime, Failure> {
-        let usage = |cause: String| Failure::new(USAGE, anyhow!(cause));
+    pub(super) fn choose(source: &str, selection: &Selection) -> Result<PointInTime, Failure> {
         let zone = Zone::local().map_err(usage)?;
         let (folder, name) = source
             .rsplit_once('/')
             .map_or((".", source), |(folder, name)| (if folder.is_empty() { "/" } else { folder }, name));
-        let only = Stored::list(&[name.to_owned()]).pop().map(|it| it.name.head());
-        let folder = if only.is_some() { folder } else { source };
-        let listed = Destination::open_shared(folder, with_role).and_then(|it| Ok((Stored::list(&it.list()?), it)));
-        let hint =
-            if Path::new(folder).is_file() { "; --at needs the directory of `raftkv backup --follow`" } else { "" };
-        let (mut all, destination) =
-            listed.map_err(|cause| usage(format!("cannot list the backups in {folder}: {cause:#}{hint}")))?;
-        // Changes without any other file belong to a full backup that was never completed.
-        all.retain(|it| (it.has_full || it.has_head) && only.as_ref().is_none_or(|only| *only == it.name.head()));
-        let clusters: BTreeSet<&str> = all.iter().map(|it| it.name.cluster.as_str()).collect();
-        if clusters.len() > 1 {
-            let clusters = Vec::from_iter(clusters).join(", ");
-            return Err(usage(format!(
-                "{folder} has backups of several clusters ({clusters}); name one of its .snapshot files, and add --at for its changes"
-            )));
-        }
-        if let [named] = &mut all[..]
-            && only.is_some()
-            && at.is_none()
-            && named.has_head
+        let only = Stored::list(&[name.to_owned()]).pop().map(|it| it.name);
+        let (destination, whole) = list::open(if only.is_some() { folder } else { source }, selection.instance_role)?;
+        let single = only.map(|name| single_backup(&whole, &name, selection)).transpose()?;
+        let catalog = single.as_ref().unwrap_or(&whole);
+        let oldest = |backups: &mut dyn Iterator<Item = &Backup>| match backups
+            .filter(|it| it.is_chain())
+            .map(Backup::first_ms)
+            .min()
         {
-            tell(WITHOUT_CHANGES);
-            (named.has_head, named.changes) = (false, Vec::new());
-        }
-        let read = |stored: Stored| {
-            let head = if stored.has_head {
-                Some(Head::read(&destination, &stored.name).map_err(|cause| format!("{}: {cause}", stored.name.head())))
-            } else {
-                (!stored.changes.is_empty()).then(|| Err(format!("{} is missing", stored.name.head())))
-            };
-            Candidate { stored, head }
-        };
-        let mut all: Vec<Candidate> =
-            all.into_iter().map(read).filter(|it| at.is_none() || it.head.is_some()).collect();
-        // A chain gets its head last. Until then, the previous chain has the same changes.
-        let reached = all.iter().filter_map(Candidate::head).map(|head| head.index).next_back();
-        let is_repeated = |it: &Stored| it.changes.last().is_some_and(|indexes| Some(*indexes.end()) <= reached);
-        if all.last().is_some_and(|it| !it.stored.has_head && is_repeated(&it.stored)) {
-            all.pop();
-        }
-        let Some(oldest_ms) = all.iter().map(Candidate::first_ms).min() else {
-            let kind =
-                if at.is_some() { "backup with changes, which only `raftkv backup --follow` stores" } else { "backup" };
-            return Err(usage(format!("{source} has no {kind}")));
-        };
-        let oldest = format!("the oldest time that can be restored is {}", zone.show_exactly(oldest_ms));
-        let at_ms = at.map(|text| parse_moment(text, unix_milliseconds(SystemTime::now()), Some(&zone))).transpose();
-        let at_ms = at_ms.map_err(|cause| usage(format!("{cause}; {oldest}")))?;
-        let position = match at_ms {
-            Some(at_ms) => {
-                (0..all.len()).filter(|it| all[*it].first_ms() <= at_ms).max_by_key(|it| all[*it].first_ms())
+            Some(oldest_ms) => Ok(format!("the oldest time that can be restored is {}", zone.show_exactly(oldest_ms))),
+            None => {
+                Err(usage(format!("{source} has no backup with changes, which only `raftkv backup --follow` stores")))
             }
-            // A chain whose head cannot be read may reach further than any other.
-            None => (0..all.len()).max_by_key(|it| match &all[*it].head {
-                Some(Err(_)) if all[it + 1..].iter().all(|later| later.head.is_none()) => (u64::MAX, 0),
-                Some(_) | None => (all[*it].last_revision(), all[*it].last_ms()),
-            }),
         };
-        let Some(position) = position else {
-            return Err(Failure::new(
-                OTHER,
-                anyhow!("no backup is as old as {}; {oldest}", zone.show(at_ms.unwrap_or(0))),
-            ));
+        let stop = match selection
+            .at
+            .as_ref()
+            .map(|text| parse_moment(text, unix_milliseconds(SystemTime::now()), Some(&zone)))
+        {
+            Some(Ok(time_ms)) => Stop::Time(time_ms),
+            Some(Err(cause)) => return Err(usage(format!("{cause}; {}", oldest(&mut catalog.backups())?))),
+            None => selection.rev.map_or(Stop::End, Stop::Revision),
         };
-        let chosen = all.remove(position);
-        let earlier_ms = all[..position].iter().filter(|it| it.stored.has_full).map(Candidate::last_ms).max();
-        // Chains overlap, and any later time would choose this chain again.
-        let earlier_ms = earlier_ms.map(|last_ms| last_ms.min(chosen.first_ms().saturating_sub(1)));
-        let later_ms = all[position..].iter().map(Candidate::first_ms).min();
-        let identity = identity.map(Path::to_owned);
-        Ok(PointInTime { destination, chosen, at_ms, earlier_ms, later_ms, identity, zone })
+        let history = choose_history(catalog, selection.history.as_deref(), stop, &zone)?;
+        let candidates: Vec<Backup> = history.candidates(stop).into_iter().cloned().collect();
+        if candidates.is_empty() {
+            let cause = if let Stop::Time(time_ms) = stop {
+                format!("{}; {}", zone.show(time_ms), oldest(&mut history.backups.iter())?)
+            } else {
+                format!("that revision; the oldest revision that can be restored is {}", history.revisions().start())
+            };
+            let others =
+                if catalog.histories.len() > 1 { " in this history; `raftkv catalog` lists the others" } else { "" };
+            return Err(Failure::new(OTHER, anyhow!("no backup is as old as {cause}{others}")));
+        }
+        let known_revision = whole.known_revision(history.cluster(), history.lineage);
+        let identity = selection.identity.clone();
+        Ok(PointInTime { destination, candidates, stop, periods: history.periods(), known_revision, identity, zone })
     }
 
     /// Identifies the point, so that a repeated command can be recognized.
     pub(super) fn describe(&self) -> String {
-        self.zone.show_exactly(self.at_ms.unwrap_or(self.chosen.last_ms()))
-    }
-
-    pub(super) fn open(&self) -> Result<Reader, Failure> {
-        let name = self.chosen.stored.name.full();
-        if !self.chosen.stored.has_full {
-            return Err(self.stop(CORRUPTION, &format!("{name} is missing"), self.earlier_ms));
-        }
-        let input = self.destination.reader(&name).map_err(ReadError::Io);
-        input
-            .and_then(|input| Reader::of(input, self.identity.as_deref()))
-            .map_err(|cause| self.unreadable_backup(&cause))
-    }
-
-    pub(super) fn unreadable_backup(&self, cause: &ReadError) -> Failure {
-        self.unreadable(&self.chosen.stored.name.full(), cause, self.earlier_ms)
-    }
-
-    /// Applies the changes. Returns the time at which the cluster had the resulting state.
-    pub(super) fn replay(&self, machine: &mut StateMachine, bar: &ProgressBar) -> Result<u64, Failure> {
-        let mut reached_ms = self.chosen.first_ms();
-        let files = contiguous(&self.chosen.stored.changes, machine.applied().index.0);
-        bar.set_style(indicatif::ProgressStyle::with_template("{wide_bar} {pos} of {len} files {msg}")?);
-        bar.set_length(files.len() as u64);
-        bar.set_position(0);
-        for group in files.chunks(FILES_AT_ONCE) {
-            for (indexes, read) in group.iter().zip(self.read(group)) {
-                let name = self.chosen.stored.name.changes(indexes);
-                let entries = match read {
-                    Ok(entries) => entries,
-                    Err(cause) => {
-                        let last_ms = self.last_restorable(machine, reached_ms);
-                        return self.at_most(last_ms).ok_or_else(|| self.unreadable(&name, &cause, last_ms));
-                    }
-                };
-                let is_over = self.apply(machine, *indexes.start(), entries, &mut reached_ms);
-                let last_ms = self.last_restorable(machine, reached_ms);
-                if is_over.map_err(|cause| self.stop(CORRUPTION, &format!("{name}: {cause}"), last_ms))? {
-                    return Ok(self.at_ms.unwrap_or(reached_ms));
-                }
-                bar.inc(1);
-            }
-        }
-        self.check_end(machine.applied().index.0, self.last_restorable(machine, reached_ms))
-    }
-
-    /// Returns the last time that can be restored if no further entry can be applied.
-    fn last_restorable(&self, machine: &StateMachine, reached_ms: u64) -> Option<u64> {
-        let has_begun = self.chosen.head().is_none_or(|head| machine.applied().index.0 >= head.from_index);
-        has_begun.then_some(reached_ms).or(self.earlier_ms)
-    }
-
-    /// Returns the chosen time, unless it is after this one.
-    fn at_most(&self, last_ms: Option<u64>) -> Option<u64> {
-        self.at_ms.filter(|at_ms| Some(*at_ms) <= last_ms)
-    }
-
-    /// Tells which point was restored.
-    pub(super) fn report(&self, time_ms: u64, revision: u64) {
-        tell(&format!("At {}, the cluster was at revision {revision}.", self.zone.show(time_ms)));
-        if self.chosen.head.is_none() {
-            tell("This is a full backup. No later changes were applied.");
+        match self.stop {
+            Stop::Time(time_ms) => self.zone.show_exactly(time_ms),
+            Stop::Revision(revision) => format!("revision {revision}"),
+            Stop::End => self.zone.show_exactly(self.candidates[0].last_ms()),
         }
     }
 
-    fn read(&self, files: &[RangeInclusive<u64>]) -> Vec<Result<Vec<LogEntry>, ReadError>> {
-        let runtime = tokio::runtime::Handle::try_current().ok();
-        let read = |indexes| {
-            let _context = runtime.as_ref().map(tokio::runtime::Handle::enter);
-            read_changes(&self.destination, &self.chosen.stored.name.changes(indexes), self.identity.as_deref())
-        };
-        std::thread::scope(|scope| {
-            let threads: Vec<_> = files.iter().map(|indexes| scope.spawn(move || read(indexes))).collect();
-            threads.into_iter().map(|thread| thread.join().expect("reading a file does not panic")).collect()
+    /// Describes the best full backup that can be opened.
+    pub(super) fn contents(&self) -> Result<Contents, Failure> {
+        self.first_success(|backup| Ok(self.open(backup)?.header().contents.clone()))
+    }
+
+    /// Fills an empty directory with the state, and describes that state.
+    pub(super) fn unpack(&self, folder: &Path) -> Result<Contents, Failure> {
+        self.first_success(|backup| {
+            fs::remove_dir_all(folder).and_then(|()| fs::create_dir(folder))?;
+            self.attempt(backup, folder)
         })
     }
 
-    /// Applies the entries of one file. Returns whether one of them is after the chosen time.
-    fn apply(
-        &self,
-        machine: &mut StateMachine,
-        first: u64,
-        entries: Vec<LogEntry>,
-        reached_ms: &mut u64,
-    ) -> anyhow::Result<bool> {
-        let (mut last, mut run, mut latest_ms, mut is_over) =
-            (machine.applied(), Vec::<Entry>::new(), *reached_ms, false);
-        for (index, entry) in (first..).map(LogIndex).zip(entries).filter(|(index, _)| *index > machine.applied().index)
-        {
-            is_over = self.at_ms.is_some_and(|at_ms| entry.time_ms > at_ms);
-            if is_over {
-                break;
-            }
-            latest_ms = latest_ms.max(entry.time_ms);
-            let entry = entry.into_entry(index).filter(|entry| index == last.index.next() && entry.term >= last.term);
-            run.push(entry.ok_or_else(|| anyhow!("entry {index} does not continue the backup"))?);
-            last = run[run.len() - 1].position();
+    /// A refusal is final, because an older backup may not know why the time is uncertain.
+    fn first_success<T>(&self, attempt: impl Fn(&Backup) -> Result<T, Failure>) -> Result<T, Failure> {
+        let is_final = |outcome: &Result<T, Failure>| outcome.as_ref().err().is_none_or(|it| it.status == UNSAFE);
+        let first = attempt(&self.candidates[0]);
+        if is_final(&first) {
+            return first;
         }
-        machine.apply_all(&run, &mut Vec::new())?;
-        *reached_ms = latest_ms;
-        Ok(is_over)
+        let announce =
+            |it: &&Backup| tell(&format!("The best backup cannot be used. Trying {}.", it.files.name.full()));
+        self.candidates[1..].iter().inspect(announce).map(attempt).find(is_final).unwrap_or(first)
     }
 
-    /// Decides whether the chain has everything up to the chosen time, after its last contiguous entry.
-    fn check_end(&self, applied: u64, last_ms: Option<u64>) -> Result<u64, Failure> {
-        let Candidate { stored, head } = &self.chosen;
-        if let Some(at_ms) = self.at_most(last_ms) {
-            return Ok(at_ms);
+    fn open(&self, backup: &Backup) -> Result<Reader, Failure> {
+        if let Some(flaw) = backup.flaw().filter(|_| !backup.files.has_full) {
+            return Err(self.explain(backup, Obstacle::Flaw(flaw), None));
         }
-        let next = stored.changes.iter().map(|indexes| *indexes.start()).find(|first| *first > applied);
-        let last_missing =
-            next.map(|first| first - 1).or(self.chosen.head().map(|head| head.index).filter(|last| *last > applied));
-        if let Some(last) = last_missing {
-            // The first file also has some entries of the full backup.
-            let previous = stored.changes.iter().map(|indexes| *indexes.end()).filter(|end| *end <= applied).max();
-            let first = previous.or(self.chosen.head().map(|head| head.start)).unwrap_or(applied) + 1;
-            let cause =
-                format!("{} is missing, or several files with these entries are", stored.name.changes(&(first..=last)));
-            return Err(self.stop(CORRUPTION, &cause, last_ms));
-        }
-        if let Some(Err(cause)) = head {
-            return Err(self.stop(CORRUPTION, &format!("{cause}, so later changes may be missing too"), last_ms));
-        }
-        let through_ms = self.chosen.last_ms().max(last_ms.unwrap_or(0));
-        match (self.at_ms, self.later_ms) {
-            (Some(at_ms), later_ms) if at_ms > through_ms => {
-                let until = later_ms.map(|it| format!("; the backups continue at {}", self.zone.show_exactly(it)));
-                let cause = format!("no backup reaches {}{}", self.zone.show(at_ms), until.unwrap_or_default());
-                Err(self.stop(OTHER, &cause, Some(through_ms)))
-            }
-            (at_ms, _) => Ok(at_ms.unwrap_or(through_ms)),
-        }
+        let input = self.destination.reader(&backup.files.name.full()).map_err(ReadError::Io);
+        input
+            .and_then(|input| Reader::of(input, self.identity.as_deref()))
+            .map_err(|cause| self.unreadable(backup, cause))
     }
 
-    fn unreadable(&self, name: &str, cause: &ReadError, last_ms: Option<u64>) -> Failure {
-        if cause.is_damage() {
-            return self.stop(CORRUPTION, &format!("{name}: {cause}"), last_ms);
-        }
-        Failure::new(
-            if matches!(cause, ReadError::Io(_) | ReadError::Unpack { .. }) { OTHER } else { USAGE },
-            anyhow!("{name}: {cause}"),
-        )
-    }
-
-    fn stop(&self, status: ExitStatus, cause: &str, last_ms: Option<u64>) -> Failure {
-        let next = last_ms.map_or("no earlier time can be restored either".to_owned(), |last_ms| {
-            let last = self.zone.show_exactly(last_ms);
-            format!("the last time that can be restored is {last}\n  try: the same command with --at {last}")
+    fn attempt(&self, backup: &Backup, folder: &Path) -> Result<Contents, Failure> {
+        let reader = self.open(backup)?;
+        let contents = reader.header().contents.clone();
+        let bar = progress_bar(reader.header().file_bytes());
+        reader.unpack(folder, |bytes| bar.set_position(bytes)).map_err(|cause| self.unreadable(backup, cause))?;
+        let engine = RocksEngine::open(folder, &RocksOptions::SMALL).map_err(StateError::from);
+        let mut machine = engine.and_then(StateMachine::open_existing).context("cannot open the full backup")?;
+        bar.set_style(ProgressStyle::with_template("{wide_bar} {pos} of {len} files")?);
+        let replayed = backup.replay(&mut machine, self.stop, |files| {
+            bar.set_length(files.len() as u64);
+            bar.set_position(0);
+            concurrently(files, |it| read_changes(&self.destination, &backup.files.name, it, self.identity.as_deref()))
+                .inspect(|_| bar.inc(1))
         });
-        Failure::new(status, anyhow!("{cause}; nothing was restored, and {next}"))
+        drop(bar);
+        let Replayed { time_ms, obstacle } =
+            replayed.map_err(|error| self.explain(backup, Obstacle::Inexact(error), None))?;
+        let revision = machine.revision();
+        if let Some(obstacle) = obstacle {
+            return Err(self.explain(backup, obstacle, Some((time_ms, revision))));
+        }
+        machine.flush(true).context("cannot store the changes")?;
+        tell(&format!("At {}, the cluster was at revision {revision}.", self.zone.show(time_ms)));
+        if !backup.is_chain() {
+            tell("This is a full backup. No later changes were applied.");
+        }
+        Ok(Contents { revision, created: date(time_ms / 1000), ..contents })
+    }
+
+    fn unreadable(&self, backup: &Backup, cause: ReadError) -> Failure {
+        self.explain(backup, Obstacle::Unreadable(backup.files.name.full(), cause), None)
+    }
+
+    /// `reached` has the time and the revision up to which this backup is good.
+    fn explain(&self, backup: &Backup, obstacle: Obstacle, reached: Option<(u64, u64)>) -> Failure {
+        let (status, cause) = match obstacle {
+            Obstacle::Unreadable(name, cause) if !cause.is_damage() => return inaccessible(&name, &cause),
+            Obstacle::Unreadable(name, cause) => (CORRUPTION, format!("{name}: {cause}")),
+            Obstacle::Flaw(flaw) => (CORRUPTION, flaw),
+            Obstacle::TooShort => {
+                let later = self.periods.iter().find(|period| *period.times_ms.start() > backup.last_ms());
+                let later = later
+                    .map(|it| format!("; the backups continue at {}", self.zone.show_exactly(*it.times_ms.start())));
+                (OTHER, format!("no backup reaches {}{}", self.describe(), later.unwrap_or_default()))
+            }
+            Obstacle::Inexact(error @ (ReplayError::Discontinuous(_) | ReplayError::State(_))) => {
+                (CORRUPTION, format!("the changes of {} cannot be applied: {error}", backup.files.name.full()))
+            }
+            Obstacle::Inexact(
+                error @ (ReplayError::TooNew(revision)
+                | ReplayError::Uncertain(revision, _)
+                | ReplayError::Indivisible(revision)
+                | ReplayError::Migrating(revision)),
+            ) => {
+                let next = format!("the same command with --rev {revision}, or with another revision");
+                let status = if matches!(error, ReplayError::TooNew(_)) { OTHER } else { UNSAFE };
+                return Failure::new(status, anyhow!("{error}; nothing was restored\n  try: {next}"));
+            }
+        };
+        Failure::new(status, anyhow!("{cause}; nothing was restored, and {}", self.alternative(backup, reached)))
+    }
+
+    fn alternative(&self, backup: &Backup, reached: Option<(u64, u64)>) -> String {
+        let by_time = |time_ms| {
+            let last = self.zone.show_exactly(time_ms);
+            format!("the last time that can be restored is {last}\n  try: the same command with --at {last}")
+        };
+        let by_revision = |last| {
+            format!("the last revision that can be restored is {last}\n  try: the same command with --rev {last}")
+        };
+        let reached_revision = reached.map_or(backup.last_revision(), |(_, revision)| revision);
+        if let Some(later) =
+            self.periods.last().filter(|it| self.stop == Stop::End && *it.revisions.start() > reached_revision)
+        {
+            return by_revision(*later.revisions.end());
+        }
+        let first_ms = backup.first_ms();
+        match (reached, self.periods.iter().rfind(|period| *period.times_ms.start() < first_ms)) {
+            (Some((time_ms, _)), _) if time_ms >= first_ms && !matches!(self.stop, Stop::Revision(_)) => {
+                by_time(time_ms)
+            }
+            (Some((_, revision)), _) => by_revision(revision),
+            // The catalog may not know that this backup is damaged.
+            (None, Some(earlier)) if earlier.is_continuous => by_time((first_ms - 1).min(*earlier.times_ms.end())),
+            (None, Some(earlier)) => by_revision(*earlier.revisions.end()),
+            (None, None) => "no earlier time can be restored either".to_owned(),
+        }
     }
 }
 
-/// Returns the files that continue the log after `applied`, up to the first gap. Files overlap if a follower
-/// was interrupted, or if there were two.
-fn contiguous(files: &[RangeInclusive<u64>], mut applied: u64) -> Vec<RangeInclusive<u64>> {
-    let (mut chosen, mut rest) = (Vec::new(), files);
-    loop {
-        let (reaching, later) = rest.split_at(rest.partition_point(|indexes| *indexes.start() <= applied + 1));
-        let longest = reaching.iter().filter(|indexes| *indexes.end() > applied).max_by_key(|indexes| indexes.end());
-        let Some(next) = longest else { return chosen };
-        chosen.push(next.clone());
-        (applied, rest) = (*next.end(), later);
+/// Returns a catalog with only the backup that the operator has named.
+fn single_backup(whole: &Catalog, name: &BackupName, selection: &Selection) -> Result<Catalog, Failure> {
+    let found = whole.backups().find(|backup| backup.files.name.stem() == name.stem());
+    let mut backup = found.ok_or_else(|| usage(format!("there is no backup {}", name.full())))?.clone();
+    backup.lineage.get_or_insert_default();
+    if selection.at.is_none() && selection.rev.is_none() && backup.is_chain() {
+        tell(WITHOUT_CHANGES);
+        let files = Stored { has_head: false, changes: Vec::new(), ..backup.files };
+        backup = Backup { files, head: None, damage: None, ..backup };
     }
+    Ok(Catalog::of(vec![backup]))
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn overlapping_files_are_followed_up_to_the_first_gap() {
-        let files = [1..=3, 4..=9, 4..=12, 10..=11, 12..=20, 13..=15, 22..=30];
-        assert_eq!(contiguous(&files, 5), [4..=12, 12..=20]);
-        assert_eq!(contiguous(&files, 21), [22..=30]);
-        assert!(contiguous(&files, 20).is_empty());
+fn choose_history<'c>(
+    catalog: &'c Catalog,
+    name: Option<&str>,
+    stop: Stop,
+    zone: &Zone,
+) -> Result<&'c History, Failure> {
+    let all = &catalog.histories;
+    let chosen = name.map_or_else(|| catalog.history_for(stop), |name| all.iter().find(|history| history.name == name));
+    let Some(history) = chosen else {
+        let cause = name.map_or("there are backups of several clusters or restores".to_owned(), |name| {
+            format!("there is no history {name}")
+        });
+        let line = |history: &History| {
+            let (first_ms, last_ms) = history.times_ms().into_inner();
+            format!(
+                "\n  {}: {} to {}, up to revision {}",
+                title(history),
+                zone.show(first_ms),
+                zone.show(last_ms),
+                history.revisions().end()
+            )
+        };
+        return Err(usage(format!(
+            "{cause}; choose one of these with --history:{}",
+            all.iter().map(line).collect::<String>()
+        )));
+    };
+    for stray in catalog.strays_after(history).filter(|_| stop == Stop::End) {
+        // A backup process that dies during an upload may leave a few entries without a full backup.
+        let is_far_ahead = stray.last_revision() > *history.revisions().end();
+        let Some(flaw) = stray.damage.clone().or(stray.flaw().filter(|_| is_far_ahead)) else {
+            tell(&format!("warning: later changes cannot be restored, because {} is missing", stray.files.name.full()));
+            continue;
+        };
+        let next = format!("the same command with --rev {}, for the backup before it", history.revisions().end());
+        return Err(Failure::new(CORRUPTION, anyhow!("{flaw}; nothing was restored\n  try: {next}")));
     }
+    if all.len() > 1 {
+        tell(&format!("Using history {}.", title(history)));
+    }
+    Ok(history)
+}
+
+fn usage(cause: String) -> Failure {
+    Failure::new(USAGE, anyhow!(cause))
 }

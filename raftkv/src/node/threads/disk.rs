@@ -12,7 +12,7 @@ use crate::metrics::vitals::DiskCondition;
 use crate::node::inbox::Inbox;
 use flume::Receiver;
 use replica::internal::driver::Input;
-use replica::internal::reserve::{DiskUsage, FileSizes, working_bytes};
+use replica::internal::reserve::{DiskUsage, FileSizes, Room, working_bytes};
 use replica::internal::shared_state::SharedState;
 use rustix::fs::{Mode, OFlags};
 use std::convert::Infallible;
@@ -62,15 +62,16 @@ impl DiskThread {
 
     fn check_space(&self) {
         let before = self.metrics.vitals.disk.lock().clone();
-        let (room_bytes, is_low) = self.measure(before.room_bytes == Some(0)).unzip();
-        let now = DiskCondition { room_bytes, is_low: is_low.unwrap_or(false), error: before.error.clone() };
+        let room = self.measure(before.room_bytes == Some(0));
+        let room_bytes = room.map(|room| room.bytes);
+        let now = DiskCondition { room_bytes, need: room.and_then(|room| room.need), error: before.error.clone() };
         match (before.room_bytes == Some(0), room_bytes == Some(0)) {
             (false, true) => tracing::warn!(
                 "only the reserve is left on the disk: writes that add data are refused; compact, delete keys, or \
                  add disk space"
             ),
             (true, false) => tracing::info!(room_bytes, "the disk has space again: writes that add data are accepted"),
-            (false, false) if now.is_low && !before.is_low => {
+            (false, false) if now.need.is_some() && before.need.is_none() => {
                 tracing::warn!(room_bytes, "the disk is filling up; compact, delete keys, or add disk space");
             }
             (true, true) | (false, false) => {}
@@ -85,7 +86,7 @@ impl DiskThread {
         let Some(limit) = self.volume.found_limit() else { return };
         self.driver.push(Input::RetainLog(log_retained_mib_max(limit) << 20));
         let free_mib = self.volume.space_for("state").map_or(0, |space| space.free_bytes >> 20);
-        if free_mib != unchanged.0 || !self.metrics.vitals.disk.lock().is_low {
+        if free_mib != unchanged.0 || self.metrics.vitals.disk.lock().need.is_none() {
             *unchanged = (free_mib, Instant::now());
         } else if unchanged.1.elapsed() >= QUIET_TIME {
             self.volume.check_found_limit(2 * self.segment_bytes + working_bytes(limit));
@@ -102,8 +103,8 @@ impl DiskThread {
         self.volume.resize_ballast(ballast::wanted_bytes(self.segment_bytes, state_bytes).min(fitting.max(kept)));
     }
 
-    /// Returns the room and whether it is low, or `None` if there is no reserve.
-    fn measure(&self, was_full: bool) -> Option<(u64, bool)> {
+    /// Returns the room, or `None` if there is no reserve.
+    fn measure(&self, was_full: bool) -> Option<Room> {
         if self.reserve_bytes == Some(0) {
             return None;
         }
@@ -125,7 +126,7 @@ impl DiskThread {
         });
         let state_bytes = usage.stored_bytes + usage.unflushed_bytes;
         self.fit_ballast(state_bytes, room.of_state_bytes, usage.working_bytes(of_state));
-        Some((room.bytes, room.is_low))
+        Some(room)
     }
 
     /// Writes durably to a file without a name, next to the log if the file system allows that.

@@ -14,6 +14,7 @@
 
 use crate::metrics::Metrics;
 use crate::metrics::findings::Findings;
+use crate::metrics::vitals::HistoryTimes;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
 use flume::{Receiver, RecvTimeoutError};
@@ -50,6 +51,7 @@ pub(crate) fn run(
 ) {
     let mut background_errors = 0;
     loop {
+        driver.push(sample_history(&shared.reader(), metrics));
         match sample(shared, quota_bytes(), &mut background_errors, metrics) {
             Ok(sample) => driver.push(Input::Space(sample)),
             Err(error) => return failures.report(NodeFailure::State(error)),
@@ -144,13 +146,25 @@ fn sample(
     }
     *background_errors = statistics.background_errors;
     let bytes = statistics.disk_bytes + statistics.memtable_bytes;
-    if is_low_on_space(bytes, quota_bytes) || metrics.vitals.disk.lock().is_low {
+    if is_low_on_space(bytes, quota_bytes) || metrics.vitals.disk.lock().need.is_some() {
         reader.hurry_merges();
         reader.end_overtaken_pins();
     } else {
         reader.pace_merges(&statistics);
     }
     Ok(SpaceSample { bytes, revision: reader.revision(), compacted: reader.compacted_revision() })
+}
+
+/// Failed reads are left to the scrub, which reports them without stopping the node.
+fn sample_history(reader: &StateReader, metrics: &Metrics) -> Input {
+    let compacted = reader.compacted_revision();
+    if let Ok(timeline) = reader.timeline() {
+        let oldest = timeline.oldest().ok().flatten().map(|oldest| (compacted, oldest.time_ms));
+        *metrics.vitals.history.lock() = HistoryTimes { oldest, offset_ms: timeline.offset_ms() };
+    }
+    let is_short = metrics.vitals.of_driver.lock().is_short_of_space;
+    let size = is_short.then(|| reader.history_size().ok()).flatten();
+    Input::History(reader.restrictions().past.holds.clone(), size.unwrap_or_default())
 }
 
 /// Whether writes are rejected for lack of space, or soon will be. The threshold is 90% of the

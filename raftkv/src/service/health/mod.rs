@@ -11,13 +11,13 @@ use crate::metrics::Metrics;
 use crate::service::local_node::LocalNode;
 use parking_lot::Mutex;
 use protocol::internal::health::{Kind, Level};
-use protocol::internal::operations::LinkInUse;
+use protocol::internal::operations::{BackupTrouble, LinkInUse};
 use raft::NodeId;
 use replica::internal::driver::{Readiness, Symptoms};
 use replica::internal::marker::Marker;
 use report::Commits;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use storage::wal::disk::Disk;
 
 /// Even a slow disk finishes a step of the scrub within this time.
@@ -39,6 +39,8 @@ pub(crate) struct Health {
     backup_marker: Marker,
     /// Up to when a continuous backup has stored all changes, in seconds since 1970.
     backed_up_through: Mutex<Option<u64>>,
+    /// What a continuous backup has last said about itself, and when.
+    pub(crate) backup_trouble: Mutex<Option<(BackupTrouble, Instant)>>,
 }
 
 impl Health {
@@ -57,6 +59,7 @@ impl Health {
             last_backup: Mutex::new(last_backup),
             backup_marker,
             backed_up_through: Mutex::default(),
+            backup_trouble: Mutex::default(),
         }
     }
 

@@ -3,17 +3,20 @@
 use super::Health;
 use crate::clock::wall_clock_ms;
 use crate::service::sharing::limits::LimitUse;
-use protocol::internal::operations::{Peer, Report};
+use protocol::internal::operations::{HistoryLimit, HistoryReach, Peer, Report};
 use raft::{LogIndex, NodeId, PeerProgress, Replication, Role, Term};
 use replica::internal::driver::{DriverStatus, Readiness};
 use replica::internal::requests::{explain, restricted};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
+use storage::internal::CompactionCause;
 
 /// A peer is silent after this time, or after an election timeout if that is longer.
 const SILENCE_MIN: Duration = Duration::from_secs(3);
 const RECORD_INTERVAL: Duration = Duration::from_millis(500);
 const RECORDS_MAX: usize = 256;
+/// A continuous backup repeats its report much more often than this.
+const BACKUP_TROUBLE_VALID_FOR: Duration = Duration::from_secs(15);
 
 /// When the commit index had which value, from which the lag of a node is measured in time. A lag in
 /// entries would not show a node that is stuck in a quiet cluster.
@@ -87,7 +90,13 @@ impl Health {
             disk_wait_ms: milliseconds(vitals.disk_wait()),
             disk_error: disk.error,
             disk_room_bytes: disk.room_bytes,
-            is_disk_low: disk.is_low,
+            is_disk_low: disk.need.is_some(),
+            disk_need: disk.need,
+            history: Some(self.history_reach()),
+            backup_trouble: self
+                .backup_trouble
+                .lock()
+                .and_then(|(trouble, at)| (at.elapsed() < BACKUP_TROUBLE_VALID_FOR).then_some(trouble)),
             apply_wait_ms: commits.lag_ms(driver.applied),
             snapshot_attempts,
             snapshot_error,
@@ -123,6 +132,35 @@ impl Health {
             free_inodes: found.free_inodes,
             expiring_certificate: node.clients.first_to_expire(),
         })
+    }
+
+    fn history_reach(&self) -> HistoryReach {
+        let reader = self.node.shared.reader();
+        let past = &reader.restrictions().past;
+        let times = *self.metrics.vitals.history.lock();
+        let oldest_revision = reader.compacted_revision();
+        // The time in the state stands still while nothing is written.
+        let now_ms = times.offset_ms.map_or(reader.time_ms(), |offset| wall_clock_ms().saturating_sub_signed(offset));
+        let hold = past.holds.iter().filter(|hold| hold.until_ms > now_ms).min_by_key(|hold| hold.revision);
+        let limit = match past.compacted_by {
+            None => HistoryLimit::Unknown,
+            Some(CompactionCause::Request) => HistoryLimit::Client,
+            Some(CompactionCause::Age) => HistoryLimit::Age,
+            Some(CompactionCause::Count) => HistoryLimit::Revisions,
+            Some(CompactionCause::LowSpace | CompactionCause::NoSpace) => HistoryLimit::Space,
+        };
+        HistoryReach {
+            oldest_revision,
+            oldest_time: times
+                .oldest
+                .filter(|(revision, _)| *revision == oldest_revision)
+                .map(|(_, ms)| ms.div_ceil(1000)),
+            limit: limit.into(),
+            held_revision: hold.map(|hold| hold.revision),
+            held_until: hold
+                .zip(times.offset_ms)
+                .map(|(hold, offset)| hold.until_ms.saturating_add_signed(offset) / 1000),
+        }
     }
 }
 

@@ -43,6 +43,16 @@ fn cut_over_and_stop(etcd: &PlainEtcd, cluster: &Cluster, command: &str) -> std:
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd, old-etcd: make test-all"]
+async fn a_time_before_the_migration_names_no_revision() {
+    let (etcd, cluster) = start(VERSIONS[0]).await;
+    let before = cluster.sh("sleep 1; date -u +%FT%T.%3NZ");
+    assert_says(&output(&mut migrate(&cluster, &etcd.endpoint, "--cut-over")), 0, &[]);
+    cluster.says(&format!("raftkv-cli rollback first --at {before} --yes"), 1, "name a revision");
+    assert_eq!(cluster.sh("raftkv-cli get first --at now"), "1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd, old-etcd: make test-all"]
 async fn an_incomplete_cut_over_can_be_aborted_but_opens_only_if_the_loss_is_accepted() {
     for version in VERSIONS {
         let (mut etcd, cluster) = start(version).await;

@@ -266,9 +266,10 @@ fn requests(operation: Operation) -> Requests {
         Operation::ReportLostLog => send.operations(Operations::LostLog(0)),
         Operation::ForwardEnrolment => send.operations(Operations::Enrol(default())),
         Operation::Diagnose => send.operations(Operations::Diagnose(default())),
-        Operation::RecordBackup => {
-            send.operations(Operations::BackupStored(default())).operations(Operations::ChangesStored(u64::MAX))
-        }
+        Operation::RecordBackup => send
+            .operations(Operations::BackupStored(default()))
+            .operations(Operations::ChangesStored(u64::MAX))
+            .operations(Operations::BackupTrouble(default())),
         Operation::ListClientCertificates => send.operations(Operations::ClientCertificates(default())),
         Operation::ShowSettings => send.operations(Operations::Settings(default())).get("/raft/settings"),
         Operation::LogLevel => {
@@ -283,6 +284,9 @@ fn requests(operation: Operation) -> Requests {
             .get("/v1/times?revisions=1")
             .variant("stale")
             .operations(Operations::Times(operations::TimesRequest { is_stale: true, ..default() })),
+        Operation::PrepareUndo => send
+            .operations(Operations::CheckWrites(default()))
+            .operations(Operations::Hold(operations::HoldRequest { revision: u64::MAX, ..default() })),
         Operation::FollowLog => send.operations(Operations::Log(default())),
         Operation::Purge => send.operations(Operations::Purge(0)),
 

@@ -54,7 +54,9 @@ pub fn watch_event(change: Change) -> wire::WatchEvent {
 pub fn first_revision<E: Engine>(from: Option<u64>, reader: &StateReader<E>) -> Result<u64, ReadError> {
     let requested = from.unwrap_or_else(|| reader.revision() + 1);
     reader.check_not_copied(requested)?;
-    let compacted = reader.compacted_revision();
+    // This watcher has seen changes that a restore has taken back, and no event would tell it so.
+    let resumed = reader.restrictions().past.abandoning(requested.saturating_sub(1)).map_or(0, |fork| fork.resumed);
+    let compacted = reader.compacted_revision().max(resumed);
     if requested < compacted { Err(ReadError::Compacted { requested, compacted }) } else { Ok(requested) }
 }
 

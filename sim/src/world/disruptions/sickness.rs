@@ -211,7 +211,8 @@ impl World {
     /// Acts on the decisions of a driver, and gives it the symptoms for its next decisions.
     pub(crate) fn measured(&mut self, node: usize, measured: Measurements) {
         let now = self.schedule.now();
-        let Some(process) = &self.nodes[node].process else { return };
+        let Some(process) = &mut self.nodes[node].process else { return };
+        process.is_short_of_space = measured.is_short_of_space;
         let is_unfit = measured.readiness == Readiness::Unfit;
         if process.service.host().is_unfit.swap(is_unfit, Ordering::Relaxed) != is_unfit {
             process.service.host().watches.wake_all();

@@ -4,14 +4,15 @@ use crate::model::{Model, ROLLBACK_MARK};
 use crate::world::node::tasks::TaskNode;
 use crate::world::{Phase, World};
 use client::internal::rollback::{Difference, restore};
-use protocol::internal::operations::{LogPlace, LogRequest, TimesRequest};
+use protocol::internal::operations::{HoldRequest, LogPlace, LogRequest, TimesRequest};
 use protocol::kv::{Compare, KeyValue};
 use raft::{LogIndex, LogRange};
+use replica::internal::access::Requester;
 use replica::internal::driver::Input;
 use replica::internal::gate::{Caller, Intent, Operation};
 use replica::internal::runtime::Runtime;
 use replica::internal::service::ServiceHost;
-use replica::internal::{Maintainer, history};
+use replica::internal::{Maintainer, history, undo};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use storage::internal::KeyRange;
@@ -98,6 +99,9 @@ async fn roll_back(this: &TaskNode, age_ms: u64, pause: Duration) -> Option<()> 
     let request = TimesRequest { at_ms: Some(host.wall_clock_ms() - age_ms), ..TimesRequest::default() };
     let times = history::times(this.service(), request).await.ok()?;
     let (then, now) = (times.revision?, host.state.reader().revision());
+    // Some holds expire early. A follower grants none, and the rollback continues as with an older version.
+    let hold = HoldRequest { range: None, revision: then, id: age_ms % 2, ttl_ms: 2 * age_ms, is_firm: true };
+    let _held = undo::hold(this.service(), Requester::Node, hold.clone()).await;
     let all = host.ask_world(move |world, _| differences(world.checks.model(), then, now)).await;
     host.sleep(pause).await;
     let (leased, step): (Vec<Difference>, Vec<Difference>) = all.into_iter().partition(Difference::has_lease);
@@ -131,7 +135,7 @@ async fn roll_back(this: &TaskNode, age_ms: u64, pause: Duration) -> Option<()> 
         world.counters.count("rollback: keys were restored");
         world.counters.add("rollback: a key with a lease was skipped", leased.len() as u64);
     });
-    Some(())
+    undo::hold(this.service(), Requester::Node, HoldRequest { ttl_ms: 0, ..hold }).await.ok()
 }
 
 fn differences(model: &Model, then: u64, now: u64) -> Vec<Difference> {

@@ -176,6 +176,7 @@ pub(crate) struct Process {
     pub(crate) tasks: Tasks,
     /// The room on its own disk and on the disks of the other voters, as the driver knows them.
     pub(crate) disk_rooms: [Option<u64>; 2],
+    pub(crate) is_short_of_space: bool,
     pub(crate) forwarding: Forwarding,
     pub(crate) shutdown: Option<Shutdown>,
     pub(crate) role: Role,
@@ -435,6 +436,7 @@ impl Node {
             service,
             tasks: Tasks::default(),
             disk_rooms: [None; 2],
+            is_short_of_space: false,
             batch_since: None,
             watches: Watches::new(settings.watches_max),
             linked: LinkedMembers::new(links.clone()),

@@ -8,13 +8,15 @@ use replica::internal::driver::{Input, SpaceSample};
 use replica::internal::failure::NodeFailure;
 use replica::internal::reserve::{DiskUsage, FileSizes, Space};
 use std::time::Duration;
-use storage::internal::{BatchDecoder, Command};
+use storage::internal::{BatchDecoder, Command, HistorySize};
 use storage::state::StateError;
 
 /// How often the state's size is sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// A volume is this much larger than five times the state, unless another program fills it.
 const SPARE_BYTES: u64 = 1 << 20;
+/// The approximate size of the rows of one old value, without its key and the value itself.
+const VERSION_OVERHEAD_BYTES: u64 = 64;
 
 impl World {
     /// Samples the state's size for the driver, and drops compacted rows.
@@ -38,9 +40,26 @@ impl World {
             revision: reader.revision(),
             compacted: reader.compacted_revision(),
         };
+        // Measuring is slow, and only a leader that is short of space uses the result.
+        let size = if process.is_short_of_space { self.history_size(sample) } else { HistorySize::default() };
+        if process.is_short_of_space && self.settings.compacts_early && self.checks.model().held(true).next().is_some()
+        {
+            self.counters.count("space: short while a revision was held");
+        }
+        self.push(node, Input::History(reader.restrictions().past.holds.clone(), size));
         self.push(node, Input::Space(sample));
         self.measure_room(node, sample.bytes);
         self.later(node, SAMPLE_INTERVAL, InProcess::Space);
+    }
+
+    /// Takes the sizes from the model, because the engine in memory has no files to estimate.
+    fn history_size(&self, SpaceSample { compacted, revision: newest, .. }: SpaceSample) -> HistorySize {
+        let changes = &self.checks.model().changes;
+        let kept = &changes[changes.partition_point(|change| change.revision <= compacted)..];
+        HistorySize::sample(compacted, newest, |revision| {
+            let replaced = kept.iter().take_while(|it| it.revision <= revision).filter_map(|it| it.before.as_ref());
+            replaced.map(|kv| (2 * kv.key.len() + kv.value.len()) as u64 + VERSION_OVERHEAD_BYTES).sum()
+        })
     }
 
     /// Lets another program fill most of a node's volume for a while.
@@ -72,7 +91,7 @@ impl World {
         }
         self.push(node, Input::OwnDiskRoom(Some(room.bytes)));
         self.push(node, Input::OthersDiskRoom(others_room));
-        self.push(node, Input::DiskLow(room.is_low));
+        self.push(node, Input::LowDisks(room.need.into_iter().collect()));
     }
 
     /// Checks the entries that a leader has created in `term` while it knew of a full disk.

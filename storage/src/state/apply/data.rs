@@ -14,7 +14,7 @@ use super::Run;
 use super::change::Stop;
 use super::overlay::{self, RangeSize, Slot};
 use super::range::exceeded;
-use crate::payload::{Condition, KeyRange, ORDINARY_KEYS_MAX, Put, RangeLimits};
+use crate::payload::{CompactionCause, Condition, KeyRange, ORDINARY_KEYS_MAX, Put, RangeLimits};
 use crate::state::tables::layout::KeyValue;
 use crate::state::tables::meta;
 use bytes::Bytes;
@@ -85,7 +85,7 @@ impl<'a, E: Engine> Run<'a, E> {
     }
 
     /// Raises the oldest revision that can be read.
-    pub(super) fn compact(&mut self, requested: u64) -> Result<Outcome, StateError> {
+    pub(super) fn compact(&mut self, requested: u64, cause: CompactionCause) -> Result<Outcome, StateError> {
         let (current, compacted) = (self.progress.revision, self.cluster_meta.compacted);
         if requested > current {
             return Ok(Outcome::RevisionFuture { requested, current });
@@ -96,6 +96,7 @@ impl<'a, E: Engine> Run<'a, E> {
         self.cluster_meta.compacted = requested;
         self.writer.meta(meta::COMPACTED, &requested.to_be_bytes());
         self.times.compact(self.engine, requested, &mut self.writer)?;
+        self.change_past(|past| past.record_compaction(requested, Some(cause)));
         Ok(Outcome::Compacted { revision: requested })
     }
 

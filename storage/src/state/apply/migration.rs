@@ -135,6 +135,10 @@ impl<'a, E: Engine> Run<'a, E> {
     }
 
     pub(super) fn write_migration(&mut self, migration: Migration) {
+        if migration.phase == MigrationPhase::Finished {
+            let revision = self.progress.revision;
+            self.change_past(|past| past.migrated_through = revision);
+        }
         self.writer.meta(MIGRATION, &migration.encode());
         Arc::make_mut(self.restrictions).migration = Some(migration);
     }
@@ -157,6 +161,7 @@ impl<'a, E: Engine> Run<'a, E> {
         if revision > 1 {
             self.cluster_meta.compacted = revision;
             self.writer.meta(meta::COMPACTED, &revision.to_be_bytes());
+            self.change_past(|past| past.record_compaction(revision, None));
         }
         (migration.phase, migration.copied_revision) = (MigrationPhase::Copying, revision);
     }

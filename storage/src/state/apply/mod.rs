@@ -74,7 +74,7 @@ use super::tables::thresholds::Thresholds;
 use super::tables::times::{Mark, Times};
 use super::tables::usage::Usage;
 use super::work::{self, Work, rows_of};
-use crate::payload::{BatchItem, Command, InvalidCommand, Owner, StoredSettings, WorkKind};
+use crate::payload::{BatchItem, Command, CompactionCause, InvalidCommand, Owner, StoredSettings, WorkKind};
 use change::{Change, Stop};
 use decoded::DecodedEntry;
 use overlay::{CowBytes, Overlay, Superseded};
@@ -286,6 +286,9 @@ impl<'a, E: Engine> Run<'a, E> {
                     self.work.add(kind, self.work_bytes() - before + 2 * returned as u64);
                 }
                 results.push(outcome);
+                if self.progress.revision >= self.thresholds.revision_max {
+                    break;
+                }
             }
             if self.progress.revision >= first_revision {
                 let mark = Mark { revision: first_revision, time_ms: self.cluster_meta.time_ms };
@@ -294,8 +297,9 @@ impl<'a, E: Engine> Run<'a, E> {
             first = *commands_end;
             self.progress.applied = *position;
             self.progress.state_hash = self.writer.hash();
-            is_full =
-                self.has_bypassed_overlay || self.kept_bytes + self.overlay.learned_bytes() >= self.kept_bytes_max;
+            is_full = self.has_bypassed_overlay
+                || self.progress.revision >= self.thresholds.revision_max
+                || self.kept_bytes + self.overlay.learned_bytes() >= self.kept_bytes_max;
             outcomes.push(AppliedEntry { index: position.index, revision: self.progress.revision, results });
         }
         Ok(())
@@ -426,7 +430,7 @@ impl<'a, E: Engine> Run<'a, E> {
             Command::Expire { leases_max, sessions_max, keys_max } => {
                 Ok(self.expire(*leases_max, *sessions_max, *keys_max)?)
             }
-            Command::Compact { revision } => Ok(self.compact(*revision)?),
+            Command::Compact { revision } => Ok(self.compact(*revision, CompactionCause::Request)?),
             Command::History(command) => Ok(self.maintain_history(*command)?),
             Command::OpenSession { ttl_ms, sessions_max, answers_max } => {
                 self.open_session(*ttl_ms, *sessions_max, *answers_max, owner)

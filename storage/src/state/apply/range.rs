@@ -18,6 +18,7 @@ use super::super::range::{Offer, Offered, Pair, RangeSelection};
 use super::Run;
 use super::change::Stop;
 use super::overlay::{self, RangeSize, bounds};
+use crate::format::FORMAT_WITH_HOLDS;
 use crate::payload::{KeyRange, RangeLimits, RangeRead, SortBy};
 use crate::state::read::walk::At;
 use std::ops::ControlFlow;
@@ -50,6 +51,10 @@ impl<E: Engine> Run<'_, E> {
             if requested > current {
                 return Err(Outcome::RevisionFuture { requested, current }.into());
             }
+            // An older member would not know of the fork, and would apply the transaction.
+            let fork =
+                self.restrictions.past.abandoning(requested).filter(|_| self.cluster_meta.format >= FORMAT_WITH_HOLDS);
+            let compacted = fork.map_or(compacted, |fork| fork.resumed.max(compacted));
             if requested < compacted {
                 return Err(Outcome::RevisionCompacted { requested, compacted }.into());
             }

@@ -5,6 +5,7 @@ mod change_values;
 pub(crate) mod changes;
 pub(crate) mod evaluate;
 pub(crate) mod handover;
+pub(crate) mod history_size;
 pub(crate) mod pin;
 pub(crate) mod reader;
 mod recent;

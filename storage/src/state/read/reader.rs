@@ -491,6 +491,10 @@ impl<E: Engine> StateReader<E> {
         if requested > current {
             return Err(ReadError::Future { requested, current });
         }
+        // The keys at that number are not those that a client has seen there.
+        if let Some(fork) = self.shared.restrictions.read().past.abandoning(requested) {
+            return Err(ReadError::Compacted { requested, compacted: fork.resumed.max(self.compacted_revision()) });
+        }
         self.check_not_compacted(requested)
     }
 

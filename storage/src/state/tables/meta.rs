@@ -16,6 +16,7 @@
 //! | `access…` | users and roles: see `access.rs` |
 //! | `alarms`, `migration`, `copied-changes`, `note/…`, `revoked/…` | see `restrictions.rs` |
 //! | `mark/…`, `marks`, `periods` | see `times/mod.rs` |
+//! | `past` | see `past.rs` |
 //! | `cut-over` | see `cut_over.rs` |
 //! | `audit…` | the Merkle tree: see `state/audit/mod.rs` |
 //!

@@ -31,6 +31,8 @@ pub struct Thresholds {
     pub notes_bytes_max: usize,
     /// The limits on the responses that all sessions store.
     pub responses: ResponseLimits,
+    /// A run ends with the command that reaches this revision, even within an entry. Only a restore sets it.
+    pub revision_max: u64,
 }
 
 impl Default for Thresholds {
@@ -46,6 +48,7 @@ impl Default for Thresholds {
             alarms_max: 256,
             revocations_max: 65_536,
             notes_bytes_max: 4 << 20,
+            revision_max: u64::MAX,
             responses: ResponseLimits { responses_max: 1 << 18, reserved: 16, inline_bytes_max: 4 << 20 },
         }
     }

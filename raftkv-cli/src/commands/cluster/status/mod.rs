@@ -102,7 +102,7 @@ fn show(
     if format == Format::Table {
         output.flush()?;
         print_stderr(&verdict::headline(verdict, lines));
-        messages.extend(verdict::last_backup(verdict).into_iter().chain(expiry.summary()));
+        messages.extend(verdict::recovery(verdict).chain(expiry.summary()));
     }
     output.write(|out| print(out, lines, expiry, verdict, format, width))?;
     output.flush()?;
@@ -148,6 +148,7 @@ fn print(
             object["working"] = (line.status.is_ok() && own().all(|problem| problem.level < Level::Degraded)).into();
             object["problems"] = json!(own().collect::<Vec<_>>());
             object["cluster_health"] = json!(verdict.level);
+            object["undo"] = json!(verdict.undo);
             writeln!(out, "{object}")
         }),
     }

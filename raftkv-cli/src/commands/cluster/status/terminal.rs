@@ -25,7 +25,8 @@ pub(super) fn print(
     let certificates = expiry.warnings(lines).into_iter().chain(expiry.rotation()).chain(expiry.insecure.clone());
     print_verdict(out, lines, verdict, certificates, screen)?;
     nodes::write(out, lines.iter().map(|line| nodes::row_with_leader_name(line, lines)).collect(), screen.width)?;
-    verdict::last_backup(verdict).map_or(Ok(()), |backup| writeln!(out, "\n{}", screen.wrap(&backup, "")))
+    let recovery: Vec<String> = verdict::recovery(verdict).map(|line| screen.wrap(&line, "")).collect();
+    if recovery.is_empty() { Ok(()) } else { writeln!(out, "\n{}", recovery.join("\n")) }
 }
 
 /// Prints the verdict, its problems and further warnings, followed by an empty line.

@@ -37,13 +37,20 @@ pub(super) fn headline(verdict: &Verdict, lines: &[MemberStatus]) -> String {
     }
 }
 
+/// Describes what the history and the backups could bring back.
+pub(super) fn recovery(verdict: &Verdict) -> impl Iterator<Item = String> {
+    last_backup(verdict).into_iter().chain(verdict.undo.as_ref().map(|undo| undo.summary.clone()))
+}
+
 /// Describes the latest backup, unless an outage may hide it.
-pub(super) fn last_backup(verdict: &Verdict) -> Option<String> {
+fn last_backup(verdict: &Verdict) -> Option<String> {
     let now = unix_seconds(SystemTime::now());
     // A full backup that is newer than the changes belongs to a timer, so nothing follows the cluster any more.
     if let Some(through) = verdict.backed_up_through.filter(|through| Some(through + 60) >= verdict.last_backup) {
         let age = rough_duration(Duration::from_secs(now.saturating_sub(through)));
-        return Some(format!("all changes are backed up until {}, {age} ago", date(through)));
+        let has_gap = verdict.problems.iter().any(|problem| problem.kind == Kind::BackupGap);
+        let which = if has_gap { "except for a gap, the" } else { "all" };
+        return Some(format!("{which} changes are backed up until {}, {age} ago", date(through)));
     }
     let Some(stored) = verdict.last_backup else {
         return verdict.failure().is_none_or(is_refusal).then(|| "no backup is on record".to_owned());

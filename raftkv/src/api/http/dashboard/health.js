@@ -33,6 +33,7 @@ import { moment, span } from "./text.js";
  * @property {number} since
  * @property {number | null} last_backup
  * @property {number | null} [backed_up_through] older nodes omit this field
+ * @property {{summary: string} | null} [undo] how far back the history reaches
  * @property {HealthProblem[]} problems the worst first
  */
 
@@ -63,6 +64,7 @@ export function drawHealth(health, names) {
 	const through = verdict && followedThrough(verdict);
 	setText(byId("backup-label"), through === null ? "Last backup" : "Changes backed up until");
 	setText(byId("backup"), verdict ? age(through ?? verdict.last_backup) : "–");
+	setText(byId("undo"), verdict?.undo ? `${verdict.undo.summary.replace(/^u/, "U")}.` : "");
 	update(byId("problems"), ...(verdict?.problems.map((problem) => problemItem(problem, verdict, names)) ?? []));
 }
 

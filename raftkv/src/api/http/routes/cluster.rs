@@ -179,9 +179,10 @@ fn name(command: &Command<'_>) -> &'static str {
         Command::RevokeCertificates { .. } => "revoke certificates",
         Command::Migrate(_) => "migrate",
         Command::ReplaceSettings(_) => "change settings",
-        Command::History(HistoryCommand::SetClock { .. }) => "set clock",
-        Command::History(HistoryCommand::CompactOlder { .. }) => "compact",
+        Command::History(HistoryCommand::SetClock { .. } | HistoryCommand::DisputeClock { .. }) => "set clock",
+        Command::History(HistoryCommand::CompactOlder { .. } | HistoryCommand::CompactUnheld { .. }) => "compact",
         Command::History(HistoryCommand::ForgetResponses) => "purge",
+        Command::History(HistoryCommand::Hold { .. }) => "hold",
     }
 }
 

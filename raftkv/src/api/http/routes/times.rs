@@ -56,7 +56,9 @@ pub(crate) async fn times(ticket: Ticket, uri: Uri) -> Result<Json<Value>, Probl
     parameters.finish()?;
     let found = look_up(&ticket, at.as_deref(), revisions.unwrap_or_default(), level).await?;
     let times: Value = found.times_ms.iter().map(|time_ms| (*time_ms > 0).then(|| exact_date(*time_ms))).collect();
-    Ok(Json(json!({ "revision": found.revision, "times": times, "oldest_time": found.oldest_ms.map(exact_date) })))
+    Ok(Json(
+        json!({ "revision": found.revision, "last_candidate": found.last_candidate, "times": times, "oldest_time": found.oldest_ms.map(exact_date) }),
+    ))
 }
 
 fn time(parameters: &mut Parameters<'_>) -> Option<String> {
@@ -73,16 +75,21 @@ fn time(parameters: &mut Parameters<'_>) -> Option<String> {
 /// Fails if a time is given and has no revision.
 async fn look_up(ticket: &Ticket, at: Option<&str>, revisions: Vec<u64>, level: Level) -> Result<Times, Problem> {
     let parsed = at.map(|text| parse_moment(text, wall_clock_ms(), None));
-    let at_ms = parsed.clone().and_then(Result::ok);
+    // Rounding must not leave out the write that was just made.
+    let is_now = at.is_some_and(|text| text.trim().eq_ignore_ascii_case("now"));
+    let at_ms = if is_now { Some(u64::MAX) } else { parsed.clone().and_then(Result::ok) };
     if let Level::Stale { age_max: age_max @ Some(_) } = level {
         ticket.readable(ReadLevel::Stale { age_max }).await?;
     }
-    let request = TimesRequest { at_ms, revisions, is_stale: matches!(level, Level::Stale { .. }) };
+    let request = TimesRequest { at_ms, now_ms: None, revisions, is_stale: matches!(level, Level::Stale { .. }) };
     let found = ticket.times(request).await?;
     let oldest =
         found.oldest_ms.map(|it| format!("; the oldest available time is {}", exact_date(it))).unwrap_or_default();
     match parsed {
         Some(Err(cause)) => Err(Problem::invalid(cause + &oldest)),
+        Some(Ok(at_ms)) if found.first_candidate.is_some() => {
+            Err(Problem::invalid(found.absence(at_ms, exact_date) + "; use `rev`"))
+        }
         Some(Ok(at_ms)) if found.revision.is_none() => {
             Err(Problem::new(StatusCode::GONE, "compacted", found.absence(at_ms, exact_date) + &oldest))
         }

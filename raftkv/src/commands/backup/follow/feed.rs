@@ -2,7 +2,7 @@
 
 use crate::commands::backup::destination::wait;
 use anyhow::anyhow;
-use client::internal::admin::operations::{Empty, LogPart, LogPlace, LogRequest, request::Kind};
+use client::internal::admin::operations::{BackupTrouble, Empty, LogPart, LogPlace, LogRequest, request::Kind};
 use client::{Client, Error};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(60);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
+#[derive(Clone)]
 pub(super) struct Feed {
     client: Client,
     /// The first address is the one that has last responded.
@@ -21,6 +22,15 @@ pub(super) struct Feed {
 impl Feed {
     pub(super) fn new(client: Client) -> Feed {
         Feed { addresses: client.configured_endpoints().into(), client, listed_at: None }
+    }
+
+    pub(super) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Returns the addresses of all members, beginning with one that works.
+    pub(super) fn addresses(&self) -> Vec<String> {
+        self.addresses.clone().into()
     }
 
     /// Returns the present end of the log. The node keeps the later entries for this backup, unless its ID is zero.
@@ -41,8 +51,17 @@ impl Feed {
 
     /// Lets the verdict show how recent the backup is. The backup does not depend on that.
     pub(super) fn report_stored(&self, through_ms: u64) {
-        let report = self.client.operate::<Empty>(&self.addresses[0], Kind::ChangesStored(through_ms));
-        let _reported = wait(async { tokio::time::timeout(REPORT_TIMEOUT, report).await });
+        self.report(&self.addresses[0], Kind::ChangesStored(through_ms));
+    }
+
+    /// Lets the verdict show what is wrong with the backup.
+    pub(super) fn report_trouble(&self, trouble: BackupTrouble) {
+        self.addresses.iter().any(|address| self.report(address, Kind::BackupTrouble(trouble)));
+    }
+
+    fn report(&self, address: &str, kind: Kind) -> bool {
+        let report = self.client.operate::<Empty>(address, kind);
+        matches!(wait(async { tokio::time::timeout(REPORT_TIMEOUT, report).await }), Ok(Ok(_)))
     }
 
     fn ask(&mut self, request: LogRequest) -> anyhow::Result<Option<LogPart>> {

@@ -6,18 +6,18 @@ use crate::commands::backup::destination::Destination;
 use crate::commands::backup::names::BackupName;
 use anyhow::Context;
 use backup::Recipients;
-use backup::internal::seal;
+use backup::internal::{Lineage, seal};
 use prost::Message;
 use protocol::internal::formats::unix_milliseconds;
-use protocol::internal::operations::{LogEntries, LogEntry};
+use protocol::internal::operations::LogEntries;
 use std::time::{Duration, Instant, SystemTime};
 
 /// A file ends after the part of the log with which it reaches this size.
 const FILE_BYTES: usize = 8 << 20;
 /// How often the writer makes sure that the full backup still exists.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// An entry that is dated this much earlier than its predecessors shows that a clock was corrected.
-const GOING_BACK_MS: u64 = 5_000;
+/// Two clocks agree if they differ by no more than this.
+pub(super) const CLOCK_TOLERANCE_MS: u64 = 1_000;
 
 pub(super) struct ChainWriter {
     pub(super) name: BackupName,
@@ -25,12 +25,8 @@ pub(super) struct ChainWriter {
     pub(super) head: Head,
     /// Whether the full backup is complete.
     pub(super) has_full: bool,
-    /// Set if a time no longer identifies one place in this chain.
-    pub(super) has_time_gone_back: bool,
     /// The ID under which the nodes keep the log for this chain.
     pub(super) backup: u64,
-    /// The latest time of any entry.
-    latest_ms: u64,
     checked_at: Option<Instant>,
 }
 
@@ -45,15 +41,7 @@ pub(super) enum Extended {
 
 impl ChainWriter {
     pub(super) fn new(name: BackupName, head: Head, has_full: bool, backup: u64) -> ChainWriter {
-        ChainWriter {
-            name,
-            head,
-            has_full,
-            has_time_gone_back: false,
-            backup,
-            latest_ms: head.from_ms,
-            checked_at: None,
-        }
+        ChainWriter { name, head, has_full, backup, checked_at: None }
     }
 
     /// Stores at most one file of changes, and then the head. After an error, the next call repeats both.
@@ -84,37 +72,37 @@ impl ChainWriter {
                 !part.entries.is_empty() || part.complete_at_ms.is_some(),
                 "the node's log is behind its state"
             );
+            let lineage = Lineage::parse(&part.lineage)?;
+            // The name has a revision from before any later upgrade, unlike the head.
+            if !lineage.continues(&head.lineage, self.name.revision) {
+                return Ok(Extended::Broken("the cluster was restored or replaced".to_owned()));
+            }
             let end = part.end.unwrap_or_default();
-            head = Head { index: end.index, term: end.term, hash: end.hash, revision: part.revision, ..head };
+            head = Head { index: end.index, term: end.term, hash: end.hash, revision: part.revision, lineage, ..head };
+            if let Some(node_ms) = part.complete_at_ms {
+                // One clock that is fast must not make the chain claim times that it lacks.
+                head.through_ms = node_ms.max(part.latest_ms()).min(began_ms).max(head.from_ms);
+                let skew_ms =
+                    began_ms.saturating_sub(node_ms).max(node_ms.saturating_sub(unix_milliseconds(SystemTime::now())));
+                if skew_ms > CLOCK_TOLERANCE_MS {
+                    head.skew_ms = head.skew_ms.max(skew_ms);
+                    head.skew_index = head.index;
+                }
+            }
             bytes += part.entries.iter().map(Message::encoded_len).sum::<usize>();
             complete_at_ms = part.complete_at_ms;
             entries.extend(part.entries);
         }
-        let latest_ms = self.follow_times(&entries);
-        // One clock that is fast must not make the chain claim times that it lacks.
-        head.through_ms = complete_at_ms.map_or(head.through_ms, |at_ms| at_ms.min(began_ms)).max(latest_ms);
         if !entries.is_empty() {
             let name = self.name.changes(&(self.head.index + 1..=head.index));
             let file = seal(&name, &LogEntries { entries }.encode_to_vec(), recipients)?;
             destination.put(&name, file).with_context(|| format!("cannot store {name}"))?;
         }
-        (self.head, self.latest_ms) = (head, latest_ms);
+        self.head = head;
         if self.has_full && head.index >= head.from_index {
             head.write(destination, &self.name)?;
         }
         self.checked_at = checked_at.or(Some(Instant::now()));
         Ok(if complete_at_ms.is_some() { Extended::Complete } else { Extended::Partly })
-    }
-
-    /// Returns the latest time after these entries.
-    fn follow_times(&mut self, entries: &[LogEntry]) -> u64 {
-        let mut latest_ms = self.latest_ms;
-        // A chain begins with some entries that are older than its first time.
-        let later = (self.head.index + 1..).zip(entries).filter(|(index, _)| *index > self.head.from_index);
-        for time_ms in later.map(|(_, entry)| entry.time_ms).filter(|time_ms| *time_ms > 0) {
-            self.has_time_gone_back |= time_ms + GOING_BACK_MS < latest_ms;
-            latest_ms = latest_ms.max(time_ms);
-        }
-        latest_ms
     }
 }

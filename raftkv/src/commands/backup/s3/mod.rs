@@ -7,18 +7,21 @@ mod multipart;
 mod retry;
 
 pub(super) use multipart::Multipart;
+pub(super) use retry::is_wrong_key;
 
 use super::destination::wait;
 use anyhow::{anyhow, ensure};
 use bytes::{Buf, Bytes};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path as ObjectPath;
-use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, RetryConfig};
+use object_store::{ClientConfigKey, ObjectStoreExt, RetryConfig};
 use retry::retrying;
 use std::env;
 use std::io::{self, Read};
 use std::ops::Range;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 /// The limits for one attempt at a request, unless the variable is set. Two parts share the link,
 /// so ten minutes are enough at 150 kbit/s. TCP detects a dead connection much earlier. The limit
@@ -27,6 +30,10 @@ const TIMEOUTS: [(&str, ClientConfigKey, &str); 2] =
     [("AWS_TIMEOUT", ClientConfigKey::Timeout, "10m"), ("AWS_CONNECT_TIMEOUT", ClientConfigKey::ConnectTimeout, "30s")];
 /// A backup is read back in pieces of this size.
 const READ_BYTES: u64 = 5 << 20;
+/// The first piece of a larger object, which is all that the catalog needs.
+const FIRST_READ_BYTES: u64 = 64 << 10;
+/// The failure that has switched the checksums off may have had another cause.
+const WITHOUT_CHECKSUMS_FOR: Duration = Duration::from_secs(600);
 /// A request for changes gets this time, and more if it is large, so that one that hangs is soon repeated.
 const SMALL_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const BYTES_PER_SECOND_MIN: u64 = 100_000;
@@ -37,6 +44,9 @@ pub(in crate::commands) struct Bucket {
     prefix: ObjectPath,
     /// The same settings without checksums, unless the operator has chosen whether to send them.
     without_checksums: Option<AmazonS3>,
+    rejected_at: Option<Instant>,
+    /// Whether the server has accepted a checksum.
+    has_accepted: AtomicBool,
 }
 
 impl Bucket {
@@ -57,36 +67,54 @@ impl Bucket {
         let is_chosen = setting(AmazonS3ConfigKey::Checksum).is_some()
             || env::var("AWS_REQUEST_CHECKSUM_CALCULATION").is_ok_and(|it| it.eq_ignore_ascii_case("when_required"));
         let (prefix, store) = (ObjectPath::parse(prefix)?, build(builder.clone())?);
-        if is_chosen {
-            return Ok(Bucket { store, prefix, without_checksums: None });
-        }
-        let with_checksums = build(builder.with_checksum_algorithm(Checksum::SHA256))?;
-        Ok(Bucket { store: with_checksums, prefix, without_checksums: Some(store) })
+        let (store, without_checksums) = if is_chosen {
+            (store, None)
+        } else {
+            (build(builder.with_checksum_algorithm(Checksum::SHA256))?, Some(store))
+        };
+        Ok(Bucket { store, prefix, without_checksums, rejected_at: None, has_accepted: AtomicBool::new(false) })
     }
 
     /// Stops sending checksums if they may have caused `error`, and returns whether it did so.
     /// Servers without checksums reject them at different steps and with different messages.
     pub(super) fn drop_checksums_after(&mut self, error: &anyhow::Error) -> bool {
-        let Some(store) = self.without_checksums.take_if(|_| retry::is_not_understood(error)) else { return false };
-        self.store = store;
-        true
+        if self.without_checksums.is_some() && !*self.has_accepted.get_mut() && retry::is_not_understood(error) {
+            // A bucket with Object Lock rejects requests without a checksum in the same way.
+            self.rejected_at = (!self.omits_checksums()).then(Instant::now);
+            return self.rejected_at.is_some();
+        }
+        false
+    }
+
+    fn omits_checksums(&self) -> bool {
+        self.rejected_at.is_some_and(|at| at.elapsed() < WITHOUT_CHECKSUMS_FOR)
+    }
+
+    fn uploader(&self) -> &AmazonS3 {
+        self.without_checksums.as_ref().filter(|_| self.omits_checksums()).unwrap_or(&self.store)
     }
 
     /// Starts writing an object whose length is approximately `bytes`.
     pub(super) fn create(&self, name: &str, bytes: u64) -> anyhow::Result<Multipart> {
-        Multipart::begin(self.store.clone(), self.object(name), bytes)
+        Multipart::begin(self.uploader().clone(), self.object(name), bytes)
     }
 
     /// Makes one attempt to store a small object. Its caller repeats a failure with newer contents.
     pub(super) fn put(&self, name: &str, contents: Vec<u8>) -> anyhow::Result<()> {
         let time_max = SMALL_REQUEST_TIMEOUT + Duration::from_secs(contents.len() as u64 / BYTES_PER_SECOND_MIN);
-        within(time_max, self.store.put(&self.object(name), contents.into()))??;
+        let has_checksum = !self.omits_checksums();
+        within(time_max, self.uploader().put(&self.object(name), contents.into()))??;
+        self.has_accepted.fetch_or(has_checksum, Ordering::Relaxed);
         Ok(())
     }
 
     pub(super) fn has(&self, name: &str) -> anyhow::Result<bool> {
         match within(SMALL_REQUEST_TIMEOUT, self.store.head(&self.object(name)))? {
             Err(object_store::Error::NotFound { .. }) => Ok(false),
+            // Only the response to a GET request says whether the access keys are wrong.
+            Err(object_store::Error::PermissionDenied { .. }) => {
+                Ok(within(SMALL_REQUEST_TIMEOUT, self.store.get_range(&self.object(name), 0..1))?.map(|_| true)?)
+            }
             found => Ok(found.map(|_| true)?),
         }
     }
@@ -97,9 +125,22 @@ impl Bucket {
         Ok(ObjectReader { store, object, unread: 0..bytes, piece: Bytes::new() })
     }
 
-    pub(super) fn list(&self) -> anyhow::Result<Vec<String>> {
-        let objects = wait(retrying(|| self.store.list_with_delimiter(Some(&self.prefix))))?.objects;
-        Ok(objects.iter().filter_map(|object| object.location.filename()).map(str::to_owned).collect())
+    /// Repeats only the page that has failed, because a week of changes fills hundreds of pages.
+    pub(super) fn list(&self, start: &str) -> anyhow::Result<Vec<String>> {
+        let prefix =
+            if self.prefix.as_ref().is_empty() { start.to_owned() } else { format!("{}/{start}", self.prefix) };
+        let mut options = PaginatedListOptions { delimiter: Some("/".into()), ..PaginatedListOptions::default() };
+        let mut names = Vec::new();
+        loop {
+            let page = wait(retrying(|| {
+                self.store.list_paginated(Some(&*prefix).filter(|it| !it.is_empty()), options.clone())
+            }))?;
+            names.extend(page.result.objects.iter().filter_map(|object| object.location.filename()).map(str::to_owned));
+            options.page_token = page.page_token.filter(|token| !token.is_empty());
+            if options.page_token.is_none() {
+                return Ok(names);
+            }
+        }
     }
 
     pub(super) fn remove(&self, name: &str) -> anyhow::Result<()> {
@@ -127,7 +168,9 @@ pub(super) struct ObjectReader {
 impl Read for ObjectReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.piece.is_empty() && !self.unread.is_empty() {
-            let range = self.unread.start..self.unread.end.min(self.unread.start + READ_BYTES);
+            let bytes =
+                if self.unread.start == 0 && self.unread.end > READ_BYTES { FIRST_READ_BYTES } else { READ_BYTES };
+            let range = self.unread.start..self.unread.end.min(self.unread.start + bytes);
             self.piece =
                 wait(retrying(|| self.store.get_range(&self.object, range.clone()))).map_err(io::Error::other)?;
             self.unread.start += self.piece.len() as u64;

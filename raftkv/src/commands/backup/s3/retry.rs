@@ -18,6 +18,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(20);
 /// The codes with which a server reports that a request was damaged or cut off in transit.
 const TRANSIT_CODES: [&str; 5] =
     ["BadDigest", "IncompleteBody", "RequestTimeout", "XAmzContentChecksumMismatch", "XAmzContentSHA256Mismatch"];
+/// These codes come with status 400 too, but concern the credentials.
+const TOKEN_CODES: [&str; 3] = ["ExpiredToken", "InvalidToken", "TokenRefreshRequired"];
 
 /// Sends a request until it succeeds, fails permanently, or has failed for [`PERIOD`].
 pub(super) async fn retrying<T, F>(request: impl Fn() -> F) -> object_store::Result<T>
@@ -77,11 +79,20 @@ pub(super) fn is_transient(error: &object_store::Error) -> bool {
 /// Whether the server has rejected the form of a request.
 pub(super) fn is_not_understood(error: &anyhow::Error) -> bool {
     let text = format!("{error:#}");
-    matches!(status(&text), Some(400 | 501)) && !is_damage_in_transit(&text)
+    matches!(status(&text), Some(400 | 501)) && !is_damage_in_transit(&text) && !has_code(&text, &TOKEN_CODES)
+}
+
+/// Whether the server has rejected the access keys, which the process reads only at its start.
+pub(in crate::commands::backup) fn is_wrong_key(error: &anyhow::Error) -> bool {
+    has_code(&format!("{error:#}"), &["InvalidAccessKeyId", "SignatureDoesNotMatch"])
 }
 
 fn is_damage_in_transit(text: &str) -> bool {
-    TRANSIT_CODES.iter().any(|code| text.contains(&format!("<Code>{code}</Code>")))
+    has_code(text, &TRANSIT_CODES)
+}
+
+fn has_code(text: &str, codes: &[&str]) -> bool {
+    codes.iter().any(|code| text.contains(&format!("<Code>{code}</Code>")))
 }
 
 fn status(text: &str) -> Option<u16> {

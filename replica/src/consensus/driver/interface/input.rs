@@ -11,11 +11,12 @@ use bytes::Bytes;
 use proof::SignedVote;
 use protocol::InboundPermit;
 use protocol::internal::Source;
+use protocol::internal::operations::SpaceNeed;
 use protocol::internal::replica::ReplicaMessage;
 use protocol::internal::settings::SettingValues;
 use raft::{Entry, LogIndex, LogMark, LogPosition, Membership, Message, NodeId, RepairId, Term};
 use std::sync::Arc;
-use storage::internal::{EncodedCommand, StoredSettings};
+use storage::internal::{EncodedCommand, HistorySize, Hold, StoredSettings};
 
 /// An event for the driver.
 pub enum Input {
@@ -175,8 +176,14 @@ pub enum Input {
     OwnDiskRoom(Option<u64>),
     /// How many bytes may still be written to the fullest disk of another voter.
     OthersDiskRoom(Option<u64>),
-    /// Whether the disk of a voter is nearly full.
-    DiskLow(bool),
+    /// The disks of voters that are nearly full.
+    LowDisks(Vec<SpaceNeed>),
+    /// The holds, and the size of the history if space is short. This precedes each sample of the space.
+    History(Vec<Hold>, HistorySize),
+    /// Asks how much may be written before writes are refused for lack of space.
+    FreeSpace(Box<dyn FnOnce(Option<u64>) + Send>),
+    /// Asks by how many milliseconds this node's wall clock is ahead of the clocks of a majority.
+    ClockLead(Box<dyn FnOnce(u64) + Send>),
     /// What the node has observed about its disk and its links, sampled about twice a second.
     Symptoms(Box<Symptoms>),
     /// A file of the log is damaged, so the node should stop depending on it.

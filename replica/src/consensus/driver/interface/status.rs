@@ -58,6 +58,8 @@ pub struct Measurements {
     pub needs_scrub: bool,
     /// Whether this node may stop and set its damaged state aside.
     pub may_begin_repair: bool,
+    /// Whether early compaction needs to know the size of the history.
+    pub is_short_of_space: bool,
 }
 
 impl<H: Host> Driver<H> {
@@ -65,6 +67,7 @@ impl<H: Host> Driver<H> {
         Measurements {
             commit_time: self.reliable_commit_time(now),
             since_early_compaction: self.space.since_early_compaction(now),
+            is_short_of_space: self.space.needs().next().is_some() && self.node.status().role == Role::Leader,
             window_bytes: self.window.in_log(),
             readiness: self.readiness(now),
             needs_scrub: self.repair_turn.needs_scrub(now),

@@ -13,9 +13,9 @@
 //! configured.
 //!
 //! With *early compaction*, history gives way when the quota or the disk of a voter is nearly used up.
-//! The leader then discards half of the history at a time, and leaves the nodes some time to free
-//! the space. Once writes are refused, it discards everything at once. In both cases, revisions stay
-//! readable for the minimum age.
+//! The leader then discards as much as ends the shortage, and leaves the nodes some time to free the space.
+//! It discards nothing if the history is too small to make a difference (`docs/decisions/0043-holds.md`).
+//! Revisions stay readable for the minimum age, and no automatic compaction passes a hold.
 //!
 //! Ages are measured by monotonic clocks, so setting a wall clock discards nothing. Time without a leader
 //! does not count.
@@ -24,9 +24,13 @@ use super::quota::Quota;
 use super::revision_times::RevisionTimes;
 use crate::consensus::driver::{Driver, Host, WriteOutcome, WriteWaiter};
 use protocol::internal::milliseconds;
+use protocol::internal::operations::SpaceNeed;
 use raft::{Instant, Term};
 use std::time::Duration;
-use storage::internal::{AGE_STEPS, Command, FORMAT_WITH_TIMES, HistoryCommand, Outcome};
+use storage::internal::{
+    AGE_STEPS, Command, CompactionCause, FORMAT_WITH_HOLDS, FORMAT_WITH_TIMES, HistoryCommand, HistorySize, Hold,
+    Outcome,
+};
 use storage::state::FORMAT_WITH_TRANSACTIONS;
 
 /// The number of compactions while as many revisions are written as are kept.
@@ -75,15 +79,15 @@ pub(in crate::consensus::driver) struct Retention {
 #[derive(Debug)]
 pub(in crate::consensus::driver) struct Space {
     pub(in crate::consensus::driver) quota: Quota,
-    /// Whether the disk of a voter is nearly full.
-    pub(in crate::consensus::driver) is_disk_low: bool,
+    /// The disks of voters that are nearly full.
+    pub(in crate::consensus::driver) low_disks: Vec<SpaceNeed>,
     compaction: Compaction,
 }
 
 impl Space {
     pub(in crate::consensus::driver) fn new(limits: SpaceLimits) -> Space {
         let compaction = Compaction { retention: Retention { limits, keep_age_min: None }, ..Compaction::default() };
-        Space { quota: Quota::new(limits.quota_bytes), is_disk_low: false, compaction }
+        Space { quota: Quota::new(limits.quota_bytes), low_disks: Vec::new(), compaction }
     }
 
     pub(in crate::consensus::driver) fn set_retention(&mut self, retention: Retention) {
@@ -92,6 +96,18 @@ impl Space {
             // The operator has reacted, so the old warning would only mislead.
             self.compaction.early_at = None;
         }
+    }
+
+    pub(in crate::consensus::driver) fn on_history(&mut self, holds: Vec<Hold>, size: HistorySize) {
+        let compaction = &mut self.compaction;
+        // A hold has overtaken the last proposal, which must be repeated when the hold has ended.
+        compaction.last_proposed.take_if(|(revision, _)| holds.iter().any(|hold| hold.revision < *revision));
+        compaction.holds = holds;
+        compaction.size = size;
+    }
+
+    pub(in crate::consensus::driver) fn needs(&self) -> impl Iterator<Item = SpaceNeed> {
+        self.low_disks.iter().copied().chain(self.quota.need())
     }
 
     /// Returns the time since this node's last early compaction, if that was recently.
@@ -104,6 +120,8 @@ impl Space {
 struct Compaction {
     retention: Retention,
     times: RevisionTimes,
+    holds: Vec<Hold>,
+    size: HistorySize,
     /// The last proposed revision, and the term of that proposal.
     last_proposed: Option<(u64, Term)>,
     /// When this node has last proposed an early compaction.
@@ -128,13 +146,13 @@ impl Compaction {
         (gained >= least).then_some(target)
     }
 
-    /// The revision to compact to while space is short, if an early compaction is due.
-    fn due_early(&self, now: Instant, sample: &SpaceSample, term: Term, is_full: bool) -> Option<u64> {
-        let allowed = self.times.revision_before(now, self.retention.keep_age_min?);
-        let compacted = self.compacted(sample, term);
-        let target = if is_full { allowed } else { allowed.min(compacted.midpoint(sample.revision)) };
-        let interval = if is_full { EARLY_INTERVAL_WHEN_FULL } else { EARLY_INTERVAL };
-        (target > compacted && self.early_at.is_none_or(|at| now.since(at) >= interval)).then_some(target)
+    /// The revision to compact to for a shortage, if that helps. `held` is the limit that the holds set.
+    fn relief(&self, now: Instant, need: SpaceNeed, held: u64) -> Option<u64> {
+        let allowed = self.times.revision_before(now, self.retention.keep_age_min?).min(held);
+        let freed = self.size.freed_by(allowed).min(need.wanted_bytes);
+        // The gain can be twice the estimate: deleted values leave a second table, and the disk's reserve shrinks.
+        let helps = freed == need.wanted_bytes || 2 * freed >= need.room_bytes.unsigned_abs();
+        self.size.revision_freeing(freed).filter(|_| helps && freed > 0)
     }
 
     /// The revision up to which the history is compacted, or soon will be.
@@ -179,16 +197,32 @@ impl<H: Host> Driver<H> {
                 self.compact_by_age(now);
             }
         }
-        let (Space { quota, is_disk_low, compaction }, term) = (&self.space, self.node.status().term);
-        let is_full = quota.refusal().is_some();
-        let is_short = is_full || *is_disk_low || quota.is_nearly_used();
-        let regular = compaction.due(now, &sample, term).filter(|_| dated_age.is_none());
-        let early =
-            compaction.due_early(now, &sample, term, is_full).filter(|early| is_short && Some(*early) > regular);
-        let Some(revision) = early.or(regular) else { return };
+        self.compact_by_count_or_early(now, sample, dated_age.is_none());
+    }
+
+    fn compact_by_count_or_early(&mut self, now: Instant, sample: SpaceSample, is_by_count: bool) {
+        let term = self.node.status().term;
+        let compaction = &self.space.compaction;
+        let (shortage, interval) = match self.space.quota.refusal() {
+            Some(_) => (CompactionCause::NoSpace, EARLY_INTERVAL_WHEN_FULL),
+            None => (CompactionCause::LowSpace, EARLY_INTERVAL),
+        };
+        let held = |cause| Hold::limit(&compaction.holds, self.clock.time_ms().unwrap_or(0), cause);
+        let regular = compaction.due(now, &sample, term).filter(|_| is_by_count);
+        let regular = regular.map(|revision| revision.min(held(CompactionCause::Count)));
+        let has_waited = compaction.early_at.is_none_or(|at| now.since(at) >= interval);
+        let early = self.space.needs().filter_map(|need| compaction.relief(now, need, held(shortage))).max();
+        let early = early.filter(|early| has_waited && Some(*early) > regular);
+        let Some(revision) = early.or(regular).filter(|it| *it > compaction.compacted(&sample, term)) else { return };
+        let command = if self.formats.in_effect >= FORMAT_WITH_HOLDS {
+            let cause = if early.is_some() { shortage } else { CompactionCause::Count };
+            Command::History(HistoryCommand::CompactUnheld { revision, cause })
+        } else {
+            Command::Compact { revision }
+        };
         // The next sample shows whether the compaction was applied. If the proposal is rejected, it
         // is repeated at that sample.
-        if self.propose_internal(now, &Command::Compact { revision }).is_none() {
+        if self.propose_internal(now, &command).is_none() {
             return;
         }
         self.space.compaction.last_proposed = Some((revision, term));
@@ -253,18 +287,20 @@ mod tests {
     }
 
     #[test]
-    fn history_gives_way_by_halves_but_keeps_the_minimum_age() {
+    fn history_gives_way_only_as_far_as_that_helps() {
         let mut kept = compaction(None, Some(Duration::from_secs(86_400)));
-        kept.times.record(at(0), 900);
-        assert_eq!(kept.due_early(at(300), &sample(1000, 0), TERM, true), None, "it is switched off");
+        kept.times.record(at(0), 896);
+        kept.size = HistorySize::sample(0, 1024, |revision| revision);
+        let need = |wanted_bytes, room_bytes| SpaceNeed { wanted_bytes, room_bytes };
+        assert_eq!(kept.relief(at(300), need(100, -1), u64::MAX), None, "it is switched off");
         kept.retention.keep_age_min = Some(Duration::from_secs(300));
-        assert_eq!(kept.due_early(at(299), &sample(1000, 0), TERM, true), None);
-        assert_eq!(kept.due_early(at(300), &sample(1000, 0), TERM, false), Some(500));
-        assert_eq!(kept.due_early(at(300), &sample(1000, 850), TERM, false), Some(900));
-        assert_eq!(kept.due_early(at(300), &sample(1000, 0), TERM, true), Some(900));
-        kept.early_at = Some(at(295));
-        assert_eq!(kept.due_early(at(300), &sample(1000, 500), TERM, false), None, "the space is still being freed");
-        assert_eq!(kept.due_early(at(300), &sample(1000, 500), TERM, true), Some(900));
+        assert_eq!(kept.relief(at(299), need(100, -1), u64::MAX), None);
+        assert_eq!(kept.relief(at(300), need(100, 5000), u64::MAX), Some(128));
+        assert_eq!(kept.relief(at(300), need(9000, -500), u64::MAX), Some(896));
+        assert_eq!(kept.relief(at(300), need(9000, -500), 512), Some(512));
+        for room_bytes in [-5000, 5000] {
+            assert_eq!(kept.relief(at(300), need(9000, room_bytes), u64::MAX), None);
+        }
     }
 
     #[test]

@@ -101,7 +101,7 @@ impl<H: Host> Driver<H> {
         let unneeded = LogIndex(self.applied.0.saturating_sub(retained));
         let droppable = self.retention.droppable(self.node.peer_progress(), unneeded, self.config.election_timeout);
         self.retention.backups.retain(|_, (_, index)| index.next() >= status.log_first);
-        let of_backups = self.retention.needed_by_backups(now).filter(|_| !self.space.is_disk_low);
+        let of_backups = self.retention.needed_by_backups(now).filter(|_| self.space.low_disks.is_empty());
         let droppable = of_backups.map_or(droppable, |index| index.min(droppable));
         if self.log_bytes <= bytes_max || self.compacting {
             return;

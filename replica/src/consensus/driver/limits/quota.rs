@@ -16,6 +16,8 @@
 //! Caveat: a delete alone frees nothing. The deleted data stays readable until it is compacted, and
 //! takes space until RocksDB has rewritten its files.
 
+use protocol::internal::operations::SpaceNeed;
+
 use crate::consensus::driver::WriteRefusal;
 
 /// A write is stored in the log and in the state.
@@ -24,6 +26,8 @@ const COPIES_ON_DISK: u64 = 2;
 const RESUME_PERCENT: u64 = 95;
 /// The quota is nearly used up from this share on, in percent.
 const NEARLY_USED_PERCENT: u64 = 80;
+/// Early compaction aims for this share, so that it is not needed again at once.
+const COMFORTABLE_PERCENT: u64 = 70;
 
 /// Tracks the estimated size of the state, and whether it has exceeded the quota.
 #[derive(Debug, Clone, Copy)]
@@ -50,8 +54,21 @@ impl Quota {
         }
     }
 
-    pub(crate) fn is_nearly_used(&self) -> bool {
-        self.bytes_max.is_some_and(|bytes_max| self.bytes >= bytes_max / 100 * NEARLY_USED_PERCENT)
+    /// Returns how much should be freed, if the quota is nearly used up.
+    pub(crate) fn need(&self) -> Option<SpaceNeed> {
+        let percent = self.bytes_max? / 100;
+        let limit = percent * if self.is_full { RESUME_PERCENT } else { 100 };
+        (self.bytes >= percent * NEARLY_USED_PERCENT).then(|| SpaceNeed {
+            wanted_bytes: self.bytes - percent * COMFORTABLE_PERCENT,
+            room_bytes: limit.wrapping_sub(self.bytes).cast_signed(),
+        })
+    }
+
+    /// Returns how much may be written before writes are refused, if there is a limit.
+    pub(crate) fn free_bytes(&self) -> Option<u64> {
+        let of_quota = self.bytes_max.map(|max| if self.is_full { 0 } else { max.saturating_sub(self.bytes) });
+        let of_disks = self.own_room.into_iter().chain(self.others_room).map(|room| room / COPIES_ON_DISK);
+        of_disks.chain(of_quota).min()
     }
 
     /// Takes a new sample of the state's size.

@@ -8,7 +8,7 @@ use crate::consensus::driver::{Driver, Host};
 use raft::{Instant, NodeId, Term};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use storage::internal::{Command, FORMAT_WITH_TIMES, HistoryCommand};
+use storage::internal::{Command, FORMAT_WITH_HOLDS, FORMAT_WITH_TIMES, HistoryCommand};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Two clocks agree if they differ by at most this much. A reading of another voter is no more exact.
@@ -29,8 +29,12 @@ pub(in crate::consensus::driver) struct WallClocks {
 #[derive(Debug, Clone, Copy)]
 struct Recorded {
     term: Term,
+    /// In format 8, the first proposal also gives the history its ID.
+    format: u32,
+    reading: i64,
     offset_ms: i64,
     is_confirmed: bool,
+    is_disputed: bool,
 }
 
 impl WallClocks {
@@ -54,6 +58,10 @@ impl WallClocks {
         let support = |one: &i64| all().filter(|other| other.abs_diff(*one) <= AGREEMENT_MS).count();
         all().find(|one| support(one) > (voters.len() / 2).max(1))
     }
+
+    fn disagreement(&self, own: i64) -> u64 {
+        self.peers.values().map(|other| other.abs_diff(own)).max().unwrap_or(0)
+    }
 }
 
 impl<H: Host> Driver<H> {
@@ -62,6 +70,12 @@ impl<H: Host> Driver<H> {
         if self.wall_clocks.checked_at.is_none_or(|at| now.since(at) >= CHECK_INTERVAL) {
             self.check_wall_clock(now);
         }
+    }
+
+    pub(in crate::consensus::driver) fn clock_lead_ms(&mut self, now: Instant) -> u64 {
+        let own = reading(self.host.wall_clock_ms(), now);
+        let confirmed = self.wall_clocks.confirmed(own, self.node.status().membership.voters());
+        confirmed.filter(|confirmed| *confirmed < own).map_or(0, |confirmed| own.abs_diff(confirmed) + AGREEMENT_MS)
     }
 
     #[cold]
@@ -79,15 +93,27 @@ impl<H: Host> Driver<H> {
         let chosen = confirmed.unwrap_or(own);
         let (offset_ms, is_confirmed) = (chosen.saturating_sub(reading(time_ms, now)), confirmed.is_some());
         let tolerance_ms = if chosen == own { OWN_TOLERANCE_MS } else { AGREEMENT_MS };
+        let format = self.formats.in_effect;
         let is_current = |it: Recorded| {
-            it.term == term && it.offset_ms.abs_diff(offset_ms) <= tolerance_ms && (it.is_confirmed || !is_confirmed)
+            it.term == term
+                && it.format == format
+                && it.offset_ms.abs_diff(offset_ms) <= tolerance_ms
+                && (it.is_confirmed || !is_confirmed)
         };
         if self.wall_clocks.recorded.is_some_and(is_current) {
-            return;
+            return self.dispute_clock(now, self.wall_clocks.disagreement(own));
+        }
+        // Readers notice a step backwards by themselves, but a step forwards would look like time without a leader.
+        if let Some(before) =
+            self.wall_clocks.recorded.filter(|it| it.term == term && !is_confirmed && chosen > it.reading)
+        {
+            self.dispute_clock(now, chosen.abs_diff(before.reading));
         }
         if self.propose_internal(now, &Command::History(HistoryCommand::SetClock { offset_ms, is_confirmed })).is_some()
         {
-            self.wall_clocks.recorded = Some(Recorded { term, offset_ms, is_confirmed });
+            self.wall_clocks.recorded =
+                Some(Recorded { term, format, reading: chosen, offset_ms, is_confirmed, is_disputed: false });
+            self.dispute_clock(now, self.wall_clocks.disagreement(own));
             if chosen != own {
                 let ahead_ms = own.saturating_sub(chosen);
                 tracing::warn!(
@@ -95,6 +121,18 @@ impl<H: Host> Driver<H> {
                     "this node's clock differs from the clocks of a majority, which date the revisions instead"
                 );
             }
+        }
+    }
+
+    /// Without a majority, nobody can tell which of two clocks is wrong, and readers must know that.
+    fn dispute_clock(&mut self, now: Instant, by_ms: u64) {
+        let Some(recorded) = self.wall_clocks.recorded.filter(|it| !it.is_confirmed && !it.is_disputed) else { return };
+        if by_ms > AGREEMENT_MS
+            && self.formats.in_effect >= FORMAT_WITH_HOLDS
+            && self.propose_internal(now, &Command::History(HistoryCommand::DisputeClock { by_ms })).is_some()
+        {
+            self.wall_clocks.recorded = Some(Recorded { is_disputed: true, ..recorded });
+            tracing::warn!(by_ms, "a clock has jumped or differs from another, so some revisions have uncertain times");
         }
     }
 }

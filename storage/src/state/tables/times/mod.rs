@@ -16,7 +16,7 @@
 
 mod periods;
 
-pub(crate) use periods::{PERIODS, Period, Periods};
+pub(crate) use periods::{Date, PERIODS, Period, Periods, Reconciled};
 
 use super::meta::{self, take_u64};
 use crate::state::engine::{Engine, Table};
@@ -28,7 +28,7 @@ use raft::LogIndex;
 pub(crate) const MARKS: &[u8] = b"marks";
 const MARK_PREFIX: &[u8] = b"mark/";
 
-/// A revision's time is too early by less than this.
+/// The revisions of one mark were written within less than this time.
 pub const RESOLUTION_MS: u64 = 250;
 /// The most rows that are removed for each new mark, and for each compaction.
 const REMOVED_PER_MARK: u64 = 16;
@@ -84,8 +84,8 @@ impl Times {
 
     /// Called for the first entry of a term. The cluster time has stood still for an unknown time.
     pub(crate) fn begin_term(&mut self, index: LogIndex, now_ms: u64, rows: &mut impl Rows) {
-        if self.periods.last().is_some_and(|period| period.offset_ms.is_some()) {
-            self.begin_period(index, now_ms);
+        if self.periods.begin_term(index, self.marks.end, now_ms) {
+            self.marks.next_at_ms = 0;
             self.write(rows);
         }
     }
@@ -99,16 +99,19 @@ impl Times {
         is_confirmed: bool,
         rows: &mut impl Rows,
     ) {
-        // A leader sets the clock before it knows the clocks of the other voters, and corrects it afterwards.
-        let is_replaced = |period: &Period| period.offset_ms.is_none() || (is_confirmed && !period.is_confirmed);
-        if !self.periods.last().is_some_and(is_replaced) {
-            self.begin_period(index, now.time_ms);
+        if self.periods.set_clock(index, self.marks.end, now.time_ms, offset_ms, is_confirmed) {
+            self.marks.next_at_ms = 0;
         }
-        self.periods.set_last(offset_ms, is_confirmed);
         if self.marks.end == 0 {
             self.marks.undated_through = now.revision;
             self.add(now, rows);
         }
+        self.write(rows);
+    }
+
+    /// Applies [`DisputeClock`](crate::payload::HistoryCommand::DisputeClock).
+    pub(crate) fn dispute(&mut self, by_ms: u64, rows: &mut impl Rows) {
+        self.periods.dispute(by_ms);
         self.write(rows);
     }
 
@@ -153,11 +156,6 @@ impl Times {
             return Ok(self.unwritten[usize::try_from(position).expect("it is a position in a vector")]);
         }
         Ok(Mark::decode(number, engine.load(Table::Meta, &Mark::key(number))?)?)
-    }
-
-    fn begin_period(&mut self, index: LogIndex, now_ms: u64) {
-        self.periods.begin(index, self.marks.end, now_ms);
-        self.marks.next_at_ms = 0;
     }
 
     fn add(&mut self, mark: Mark, rows: &mut impl Rows) {
@@ -206,7 +204,7 @@ impl Marks {
     }
 
     /// Returns the last revision of a mark.
-    pub(crate) fn last_revision<Error>(
+    fn last_revision<Error>(
         &self,
         number: u64,
         newest: u64,

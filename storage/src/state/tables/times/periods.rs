@@ -7,7 +7,7 @@
 //!
 //! The row `periods` has five numbers (8 bytes each) for each period: its first log index, its first mark, the
 //! cluster time of its start, its offset in two's complement, and 0 if the offset is not known yet, 1 if it is
-//! known, or 2 if it is confirmed.
+//! known, or 2 if it is confirmed. For a disputed offset, the last number is 2 plus the difference of the clocks.
 
 use crate::state::engine::Table;
 use crate::state::error::CorruptRow;
@@ -21,6 +21,8 @@ pub(crate) const PERIODS: &[u8] = b"periods";
 
 /// Each election begins a period, and all periods are in one row.
 const PERIODS_MAX: usize = 1024;
+/// Clocks that differ by no more than this do not contradict each other.
+const TOLERANCE_MS: u64 = 1_000;
 
 /// A part of the log with one offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,29 +33,107 @@ pub(crate) struct Period {
     /// Only the last period can lack it, until its leader has set the clock.
     pub(crate) offset_ms: Option<i64>,
     pub(crate) is_confirmed: bool,
+    /// By how much another clock has differed from this unconfirmed offset.
+    disputed_ms: u64,
+}
+
+impl Period {
+    fn dispute(&mut self, by_ms: u64) {
+        if self.offset_ms.is_some() && !self.is_confirmed {
+            self.disputed_ms = self.disputed_ms.max(by_ms).min(i64::MAX.cast_unsigned());
+        }
+    }
+}
+
+/// The bounds of a wall clock time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Date {
+    pub(crate) earliest_ms: u64,
+    pub(crate) latest_ms: u64,
+}
+
+impl Date {
+    /// Whether the bounds are further apart than the error of a correct clock.
+    pub(crate) fn is_uncertain(self) -> bool {
+        self.latest_ms.abs_diff(self.earliest_ms) > TOLERANCE_MS
+    }
+}
+
+/// A period with its most likely offset, and the bounds of its true offset.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Reconciled {
+    pub(crate) period: Period,
+    least_ms: i64,
+    most_ms: i64,
+}
+
+impl Reconciled {
+    /// Converts a cluster time within this period. Live reads and restores both depend on this.
+    pub(crate) fn date(&self, time_ms: u64) -> Date {
+        Date {
+            earliest_ms: time_ms.saturating_add_signed(self.least_ms),
+            latest_ms: time_ms.saturating_add_signed(self.most_ms),
+        }
+    }
 }
 
 /// All periods, oldest first.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Periods(Vec<Period>);
 
 impl Periods {
-    pub(super) fn last(&self) -> Option<&Period> {
-        self.0.last()
+    /// Called for the first entry of a term. Returns whether a period begins.
+    pub(crate) fn begin_term(&mut self, index: LogIndex, mark: u64, now_ms: u64) -> bool {
+        let begins = self.0.last().is_some_and(|period| period.offset_ms.is_some());
+        if begins {
+            self.begin(index, mark, now_ms);
+        }
+        begins
+    }
+
+    /// Records an offset. Returns whether a period begins.
+    pub(crate) fn set_clock(
+        &mut self,
+        index: LogIndex,
+        mark: u64,
+        now_ms: u64,
+        offset_ms: i64,
+        is_confirmed: bool,
+    ) -> bool {
+        // A leader sets the clock before it knows the clocks of the other voters, and corrects it afterwards.
+        let is_replaced = |period: &Period| period.offset_ms.is_none() || (is_confirmed && !period.is_confirmed);
+        let begins = !self.0.last().is_some_and(is_replaced);
+        if begins {
+            self.begin(index, mark, now_ms);
+        }
+        self.set_last(offset_ms, is_confirmed);
+        begins
+    }
+
+    /// Records that another clock contradicts the last offset, unless a majority has confirmed it.
+    pub(crate) fn dispute(&mut self, by_ms: u64) {
+        if let Some(last) = self.0.last_mut() {
+            last.dispute(by_ms);
+        }
+    }
+
+    /// Like [`dispute`](Periods::dispute), for all periods that have begun by this index.
+    pub(crate) fn dispute_through(&mut self, index: LogIndex, by_ms: u64) {
+        self.0.iter_mut().filter(|period| period.first_index <= index).for_each(|period| period.dispute(by_ms));
     }
 
     /// Adds a period without an offset. The oldest marks may lose their period, and then serve only compaction.
-    pub(super) fn begin(&mut self, first_index: LogIndex, first_mark: u64, began_ms: u64) {
+    fn begin(&mut self, first_index: LogIndex, first_mark: u64, began_ms: u64) {
         if self.0.len() >= PERIODS_MAX {
             let without_marks = self.0.windows(2).position(|pair| pair[0].first_mark == pair[1].first_mark);
             self.0.remove(without_marks.unwrap_or(0));
         }
-        self.0.push(Period { first_index, first_mark, began_ms, offset_ms: None, is_confirmed: false });
+        self.0.push(Period { first_index, first_mark, began_ms, offset_ms: None, is_confirmed: false, disputed_ms: 0 });
     }
 
-    pub(super) fn set_last(&mut self, offset_ms: i64, is_confirmed: bool) {
+    fn set_last(&mut self, offset_ms: i64, is_confirmed: bool) {
         let last = self.0.last_mut().expect("a period has begun");
-        *last = Period { offset_ms: Some(offset_ms), is_confirmed, ..*last };
+        *last = Period { offset_ms: Some(offset_ms), is_confirmed, disputed_ms: 0, ..*last };
     }
 
     pub(super) fn remove_before(&mut self, mark: u64) {
@@ -61,11 +141,45 @@ impl Periods {
         self.0.drain(..begun.saturating_sub(1));
     }
 
+    /// Returns the periods with the bounds of their offsets. Neither bound ever decreases.
+    pub(crate) fn reconciled(self) -> Vec<Reconciled> {
+        let doubts = self.doubts();
+        let bound = |(period, doubt_ms): (Period, u64)| Reconciled {
+            period,
+            least_ms: period.offset_ms.map_or(i64::MIN, |offset| offset.saturating_sub_unsigned(doubt_ms)),
+            most_ms: period.offset_ms.map_or(i64::MAX, |offset| offset.saturating_add_unsigned(doubt_ms)),
+        };
+        let mut all: Vec<Reconciled> = self.most_likely().into_iter().zip(doubts).map(bound).collect();
+        for later in 1..all.len() {
+            all[later].least_ms = all[later].least_ms.max(all[later - 1].least_ms);
+        }
+        for later in (1..all.len()).rev() {
+            all[later - 1].most_ms = all[later - 1].most_ms.min(all[later].most_ms);
+        }
+        all
+    }
+
+    /// Returns by how much each offset is disputed, or contradicted by an offset that deserves as much trust.
+    fn doubts(&self) -> Vec<u64> {
+        let trust = |position: usize| {
+            let period = &self.0[position];
+            (period.is_confirmed, period.disputed_ms == 0)
+        };
+        let contradiction = |one: usize, other: usize| {
+            let decrease = self.0[one.min(other)].offset_ms?.saturating_sub(self.0[one.max(other)].offset_ms?);
+            u64::try_from(decrease).ok().filter(|by_ms| *by_ms > TOLERANCE_MS && trust(other) >= trust(one))
+        };
+        let all = 0..self.0.len();
+        let doubt =
+            |one| all.clone().filter_map(|other| contradiction(one, other)).fold(self.0[one].disputed_ms, u64::max);
+        all.clone().map(doubt).collect()
+    }
+
     /// Returns the periods with offsets that never decrease.
     ///
     /// Where offsets contradict each other, a confirmed offset wins, then the latest one, and then the one that
     /// was in use for longer. The loser gets the nearest offset that fits between its neighbours.
-    pub(crate) fn reconciled(self) -> Vec<Period> {
+    fn most_likely(self) -> Vec<Period> {
         let mut periods = self.0;
         let offsets: Vec<i64> = periods.iter().map_while(|period| period.offset_ms).collect();
         let duration_ms = |position: usize| match periods[..offsets.len()].get(position + 1) {
@@ -73,7 +187,14 @@ impl Periods {
             None => u64::MAX,
         };
         let mut by_trust: Vec<usize> = (0..offsets.len()).collect();
-        by_trust.sort_by_key(|position| Reverse((periods[*position].is_confirmed, duration_ms(*position), *position)));
+        by_trust.sort_by_key(|position| {
+            Reverse((
+                periods[*position].is_confirmed,
+                periods[*position].disputed_ms == 0,
+                duration_ms(*position),
+                *position,
+            ))
+        });
         let mut settled = BTreeMap::new();
         for may_change in [false, true] {
             for &position in &by_trust {
@@ -90,8 +211,8 @@ impl Periods {
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let numbers = |period: &Period| {
-            let Period { first_index, first_mark, began_ms, offset_ms, is_confirmed } = *period;
-            let certainty = u64::from(offset_ms.is_some()) + u64::from(is_confirmed);
+            let Period { first_index, first_mark, began_ms, offset_ms, is_confirmed, disputed_ms } = *period;
+            let certainty = if is_confirmed || disputed_ms > 0 { 2 + disputed_ms } else { offset_ms.is_some().into() };
             [first_index.0, first_mark, began_ms, offset_ms.unwrap_or(0).cast_unsigned(), certainty]
         };
         self.0.iter().flat_map(numbers).flat_map(u64::to_be_bytes).collect()
@@ -109,7 +230,8 @@ impl Periods {
                 first_mark,
                 began_ms,
                 offset_ms,
-                is_confirmed: certainty > 1,
+                is_confirmed: certainty == 2,
+                disputed_ms: certainty.saturating_sub(2),
             });
         }
         Ok(Periods(periods))
@@ -129,7 +251,7 @@ mod tests {
             now + duration
         });
         let stored = Periods::decode(Some(periods.encode().into())).unwrap();
-        stored.reconciled().iter().map(|period| period.offset_ms.unwrap()).collect()
+        stored.most_likely().iter().map(|period| period.offset_ms.unwrap()).collect()
     }
 
     #[test]

@@ -223,6 +223,11 @@ impl Database {
         Ok(self.live_files(table)?.fold(TableFiles::default(), sum))
     }
 
+    /// Returns how much of a table's files lies between two keys.
+    pub(in crate::state) fn approximate_bytes(&self, table: Table, first: &[u8], end: &[u8]) -> u64 {
+        self.db.get_approximate_sizes_cf(self.family(table), &[rocksdb::Range::new(first, end)]).iter().sum()
+    }
+
     /// Splits the files of a table into spans of about this many bytes, at the ends of files.
     /// Ignores files at level 0, because they overlap and are few.
     pub(in crate::state) fn spans(&self, table: Table, bytes: u64) -> Result<Vec<KeySpan>, EngineError> {

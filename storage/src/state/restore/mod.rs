@@ -5,13 +5,16 @@
 //! therefore gets a log position of its own, and the new log starts after that position. Other
 //! nodes can receive the change only as a copy of the state.
 
+pub(crate) mod replay;
+
 use super::audit::Audit;
 use super::engine::rocks::{RocksEngine, RocksOptions};
 use super::engine::{Batch, Cursor, Engine, Snapshot, Table};
 use super::error::StateError;
 use super::machine::StateMachine;
-use super::read::reader::progress;
+use super::read::reader::{StateReader, progress};
 use super::tables::meta::{self, Progress};
+use super::tables::restrictions::past::PAST;
 use super::tables::{access, layout, lease, session};
 use crate::payload::StoredSettings;
 use raft::{LogPosition, Membership};
@@ -117,9 +120,13 @@ impl<E: Engine> StateMachine<E> {
             let settings = StoredSettings { priorities: BTreeMap::new(), ..StoredSettings::clone(self.settings()) };
             batch.put(Table::Meta, meta::SETTINGS, &settings.to_row());
         }
+        let mut past = reader.restrictions().past.clone();
+        past.fork(self.revision(), revision);
         if start.compact {
             batch.put(Table::Meta, meta::COMPACTED, &revision.to_be_bytes());
+            past.record_compaction(revision, None);
         }
+        batch.put(Table::Meta, PAST, &past.encode());
         for key in [lease::NEXT, session::NEXT] {
             let next = engine.load(Table::Meta, key)?.map_or(Ok(1), |row| meta::decode_u64(key, &row))?;
             batch.put(Table::Meta, key, &(next + start.margin).to_be_bytes());
@@ -142,5 +149,22 @@ impl<E: Engine> StateMachine<E> {
         engine.write(batch)?;
         engine.flush(true)?;
         Ok(revision)
+    }
+}
+
+impl StateReader<RocksEngine> {
+    /// Rewrites the files without the compacted history, at full speed. Nothing else may use the state meanwhile.
+    #[doc(hidden)]
+    pub fn drop_compacted(&self) -> Result<(), StateError> {
+        self.flush(true)?;
+        if self.compacted_revision() == 0 {
+            return Ok(());
+        }
+        let database = self.engine().database();
+        for table in [Table::History, Table::Changes] {
+            database.spans(table, u64::MAX)?.iter().for_each(|span| database.rewrite_completely(table, span));
+        }
+        database.spans(Table::Current, u64::MAX)?.iter().for_each(|span| database.rewrite(Table::Current, span));
+        Ok(self.check_background_work()?)
     }
 }

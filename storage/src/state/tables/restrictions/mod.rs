@@ -11,6 +11,8 @@
 //! | `note/NAME` | a note of the migration |
 //! | `revoked/SUBJECT` | the time of the revocation (8) |
 
+pub(crate) mod past;
+
 use super::cut_over::{CUT_OVER, CutOver, CutOverStage};
 use super::layout::LayoutError;
 use super::meta::{self, take_u64};
@@ -19,6 +21,7 @@ use crate::payload::{Alarm, AlarmKind, Command};
 use crate::state::engine::{Cursor, Engine, Snapshot, Table};
 use crate::state::error::{CorruptRow, StateError};
 use bytes::{BufMut, Bytes};
+use past::{PAST, Past};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -44,6 +47,8 @@ pub struct Restrictions {
     pub notes: Arc<BTreeMap<Vec<u8>, Bytes>>,
     /// The time of each revocation of client certificates, by subject.
     pub revocations: BTreeMap<Vec<u8>, u64>,
+    /// The holds, which restrict compaction, and the revisions that restores have abandoned.
+    pub past: Past,
 }
 
 /// Why commands are refused.
@@ -106,6 +111,7 @@ impl Restrictions {
             cut_over: cut_over.transpose().map_err(corrupt(CUT_OVER))?.unwrap_or_default(),
             copied_changes: copied_changes.transpose()?.unwrap_or(0),
             notes: Arc::new(load_rows(engine, NOTE, |row| Ok(Bytes::copy_from_slice(row)))?),
+            past: Past::decode(engine.load(Table::Meta, PAST)?)?,
             revocations: load_rows(engine, REVOKED, |mut row| take_u64(&mut row))?,
         })
     }
@@ -168,7 +174,8 @@ impl Restrictions {
             Command::Transaction { .. } | Command::DeleteRange { .. } | Command::RevokeLease { .. } => {
                 self.is_frozen().then_some(strictest)
             }
-            Command::Compact { .. } | Command::History(HistoryCommand::CompactOlder { .. }) => {
+            Command::Compact { .. }
+            | Command::History(HistoryCommand::CompactOlder { .. } | HistoryCommand::CompactUnheld { .. }) => {
                 self.has_alarm(AlarmKind::Corrupt).then_some(Restriction::Alarm(AlarmKind::Corrupt))
             }
             Command::RaiseFormat { .. }
@@ -184,6 +191,13 @@ impl Restrictions {
             | Command::ReplaceSettings(_)
             | Command::History(_) => None,
         }
+    }
+
+    /// The last revision that etcd has written. Before format 8, only a cut-over has recorded it exactly.
+    pub(crate) fn migrated_through(&self) -> u64 {
+        let at_least = self.migration.as_ref().map_or(0, |migration| migration.copied_revision.max(2));
+        let recorded = self.past.migrated_through.max(self.cut_over.revision);
+        if recorded > 0 { recorded } else { at_least }
     }
 
     pub(crate) fn copied_revision(&self) -> u64 {

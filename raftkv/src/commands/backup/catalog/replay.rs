@@ -1,0 +1,85 @@
+//! Applies the changes of one chain to its full backup. A replay never continues behind a file that it cannot read.
+
+use super::Backup;
+use backup::ReadError;
+use raft::{Entry, LogIndex};
+use std::ops::RangeInclusive;
+use storage::internal::{Calendar, Replay, ReplayError, Stop};
+use storage::state::{Engine, StateMachine};
+
+/// The reason why a backup cannot be restored as asked.
+#[derive(Debug)]
+pub(in crate::commands) enum Obstacle {
+    Unreadable(String, ReadError),
+    Flaw(String),
+    /// The backup is intact, but ends before the stop.
+    TooShort,
+    Inexact(ReplayError),
+}
+
+/// The time that a replay has reached, and why it has ended early.
+#[derive(Debug)]
+pub(in crate::commands) struct Replayed {
+    pub(in crate::commands) time_ms: u64,
+    pub(in crate::commands) obstacle: Option<Obstacle>,
+}
+
+impl Backup {
+    /// `read` returns the entries of these files, in order.
+    pub(in crate::commands) fn replay<E: Engine, Files: Iterator<Item = Result<Vec<Entry>, ReadError>>>(
+        &self,
+        machine: &mut StateMachine<E>,
+        stop: Stop,
+        read: impl Fn(Vec<RangeInclusive<u64>>) -> Files,
+    ) -> Result<Replayed, ReplayError> {
+        let first = machine.applied().index.0;
+        let files = self.changes_after(first);
+        let contents = || {
+            let named =
+                |(read, indexes): (Result<_, _>, _)| read.map_err(|cause| (self.files.name.changes(indexes), cause));
+            read(files.clone()).zip(&files).map(named)
+        };
+        let mut calendar = Calendar::of(machine)?;
+        let mut so_far = calendar.clone();
+        if matches!(stop, Stop::Time(_)) {
+            for entries in contents() {
+                match entries {
+                    Ok(entries) => entries.iter().for_each(|entry| calendar.read(entry)),
+                    Err((_, cause)) if cause.is_damage() => break,
+                    Err((name, cause)) => {
+                        return Ok(Replayed { time_ms: 0, obstacle: Some(Obstacle::Unreadable(name, cause)) });
+                    }
+                }
+            }
+            let head = self.head.unwrap_or_default();
+            calendar.dispute_through(LogIndex(head.skew_index), head.skew_ms);
+        }
+        let mut replay = Replay::begin(machine, stop, calendar)?;
+        let mut obstacle = None;
+        let mut contents = contents();
+        while !replay.is_complete()
+            && obstacle.is_none()
+            && let Some(entries) = contents.next()
+        {
+            match entries {
+                Ok(entries) => {
+                    let applied = replay.apply(&entries)?;
+                    entries.iter().take_while(|entry| entry.index <= applied).for_each(|entry| so_far.read(entry));
+                }
+                Err((name, cause)) => obstacle = Some(Obstacle::Unreadable(name, cause)),
+            }
+        }
+        let reached_ms = so_far.reached_ms().unwrap_or(self.first_ms());
+        let through_ms = self.last_ms();
+        let obstacle = obstacle.or_else(|| self.flaw_after(first).map(Obstacle::Flaw));
+        let (time_ms, obstacle) = match (stop, replay.finish()?, obstacle) {
+            (Stop::Time(time_ms), true, _) => (time_ms, None),
+            (_, true, _) => (reached_ms, None),
+            (_, false, Some(obstacle)) => (reached_ms, Some(obstacle)),
+            (Stop::End, false, None) => (through_ms, None),
+            (Stop::Time(time_ms), false, None) if time_ms <= through_ms => (time_ms, None),
+            (Stop::Time(_) | Stop::Revision(_), false, None) => (through_ms, Some(Obstacle::TooShort)),
+        };
+        Ok(Replayed { time_ms, obstacle })
+    }
+}

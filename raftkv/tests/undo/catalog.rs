@@ -1,0 +1,51 @@
+//! Destinations with several histories, and with gaps.
+
+use super::following::{restore, until_backed_up};
+use crate::common::Cluster;
+use crate::operations::backups::{age_key, fill};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_clusters_with_one_name_keep_their_encrypted_backups_apart() {
+    let mut clusters = [(); 2].map(|()| Cluster::provision_with(1, &["--cluster", "kv"]));
+    let folder = clusters[0].path("b");
+    let key = age_key(&clusters[0]);
+    for (cluster, colors) in clusters.iter_mut().zip(["red", "green blue"]) {
+        cluster.start_all().await;
+        let backup = format!("raftkv backup --to {} --keep 1 --recipient {key}", folder.display());
+        cluster.sh(&format!("for color in {colors}; do raftkv-cli put color $color; {backup}; done"));
+    }
+    let cluster = &clusters[0];
+    assert_eq!(cluster.sh("ls -A b | wc -l"), "2");
+    let first = cluster.sh("raftkv catalog b --verify --identity key.txt | awk 'NR == 1 { print $2 }'");
+    cluster.says(&restore("b --identity key.txt"), 2, &format!("with --history:\n  {first} of cluster kv"));
+    let restored = cluster.restored(&format!("b --identity key.txt --history {first}"), 1).await;
+    assert_eq!(restored.sh("raftkv-cli get color"), "red");
+    cluster.says("truncate -s -1 b/*_3.*; raftkv catalog b --verify --identity key.txt", 9, "1 incomplete backup");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gap_is_reported_and_starts_a_new_chain_and_a_restore_reuses_no_revision() {
+    let cluster = Cluster::start(1).await;
+    let follow = || cluster.spawn("raftkv backup --follow --to b", "follow.log");
+    let follower = follow();
+    until_backed_up(&cluster).await;
+    fill(&cluster, 8);
+    cluster.sh("raftkv-cli del --prefix big/; raftkv-cli compact --at now");
+    // Most of these writes share their log entries.
+    let client = cluster.client();
+    futures_util::future::try_join_all((0..100).map(|number| client.put((format!("key/{number}"), "x"))))
+        .await
+        .unwrap();
+    until_backed_up(&cluster).await;
+    drop(follower);
+
+    cluster.says(&restore("b --rev 60"), 0, "Restored 50 keys from revision 60");
+    cluster.sh("test $(du -sm new/n1/data/state | cut -f 1) -lt 4");
+    cluster.says(&restore("b/*.snapshot"), 0, "continue from 1000000110");
+    cluster.says(&restore("b --rev 111"), 1, "--rev 110");
+
+    cluster.says("rm $(ls b/*.changes | tail -n 1); raftkv catalog b", 9, ".changes is missing");
+    let _follower = follow();
+    cluster.until("raftkv-cli status 2>&1 | grep 'except for a gap' && test $(ls b/*.head | wc -l) = 2").await;
+    cluster.says(&restore("b"), 0, "Restored 100 keys");
+}
