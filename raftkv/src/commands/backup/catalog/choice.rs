@@ -62,7 +62,10 @@ impl History {
     /// A chain gets its head last. Until then, another chain has the same changes.
     pub(super) fn is_abandoned_attempt(&self, backup: &Backup) -> bool {
         let repeats = |other: &Backup| {
-            other.head.is_some() && other.files.name <= backup.files.name && other.last_index() >= backup.last_index()
+            other.head.is_some()
+                && other.files.name <= backup.files.name
+                && other.last_index() >= backup.last_index()
+                && other.last_revision() >= backup.last_revision()
         };
         backup.is_chain()
             && !backup.files.has_head
