@@ -10,7 +10,9 @@ async fn a_refused_rollback_keeps_its_revision_across_a_restart_until_it_has_suc
     let mut cluster = Cluster::start(1).await;
     cluster.sh("raftkv-cli put color red");
     fill(&cluster, 10);
-    cluster.sh("raftkv-cli del --prefix big/; raftkv-cli put color green; raftkv-cli settings set quota_mib 16");
+    cluster.sh("raftkv-cli del --prefix big/; raftkv-cli put color green");
+    // During a flush, the values count both in memory and on disk, and a quota below that size is refused.
+    cluster.until("raftkv-cli settings set quota_mib 16").await;
     let rollback = "raftkv-cli rollback --prefix big/ --rev 12";
     for option in ["--dry-run", "--yes"] {
         cluster.says(&format!("{rollback} {option}"), 5, "nothing was changed: the rollback writes 10.0 MiB");

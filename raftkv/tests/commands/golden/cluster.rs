@@ -37,6 +37,8 @@ async fn status_version_and_leader() {
     run(&cluster, &mut transcript, &["version", "-o", "json"]);
     transcript.check("version");
 
+    // A node looks up the oldest time once a second.
+    cluster.until(r#"raftkv-cli status -o json | grep '"oldest_time":[0-9]'"#).await;
     let mut transcript = Transcript::of(&cluster);
     transcript.versions_vary();
     transcript.numbers_vary();
