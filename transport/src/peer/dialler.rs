@@ -47,6 +47,10 @@ pub(super) struct Dialled {
 }
 
 impl Dialler<'_> {
+    pub(super) fn is_fallback(self, path: &Path) -> bool {
+        path.is_tunnel() != self.order.prefers_tcp()
+    }
+
     /// Dials the peer's address in the membership, and also the address that the peer has announced
     /// (`roster.rs`). An error concerns the address in the membership.
     pub(super) async fn dial_either(self, listed: &str, announced: Option<String>) -> Result<Dialled, ConnectError> {

@@ -14,7 +14,7 @@ use crate::quic::Endpoint;
 use crate::quic::error::{ConnectError, Refusal, RefusalCode};
 use crate::quic::frame::put_frame;
 use crate::quic::log_limit::LogLimit;
-use crate::quic::path::Path;
+use crate::quic::path::{Path, PathOrder};
 use crate::quic::tls::{self, Negotiated};
 use bytes::{Bytes, BytesMut};
 use parking_lot::{Mutex, MutexGuard};
@@ -291,13 +291,18 @@ async fn run_until_stopped(link: &Outgoing, shared: &Shared, endpoint: &Endpoint
                 backoff.reset();
                 last_error.clear();
                 let mut returned_at = None;
-                while let Some(preferred) = serve(link, dialler, &dialled, return_interval).await {
-                    dialled = preferred;
-                    returned_at = Some(Instant::now());
+                loop {
+                    let replacement = serve(link, dialler, &dialled, return_interval).await;
+                    if replacement.as_ref().is_some_and(|next| !dialler.is_fallback(&next.path)) {
+                        returned_at = Some(Instant::now());
+                    } else if returned_at.take().is_some_and(|at| at.elapsed() < RETURN_INTERVAL_MAX) {
+                        return_interval = RETURN_INTERVAL_MAX.min(2 * return_interval);
+                    } else {
+                        return_interval = RETURN_INTERVAL_MIN;
+                    }
+                    let Some(next) = replacement else { break };
+                    dialled = next;
                 }
-                let is_unstable = returned_at.is_some_and(|at| at.elapsed() < RETURN_INTERVAL_MAX);
-                return_interval =
-                    if is_unstable { RETURN_INTERVAL_MAX.min(2 * return_interval) } else { RETURN_INTERVAL_MIN };
             }
             Err(error) => {
                 let text = error.to_string();
@@ -316,7 +321,7 @@ async fn run_until_stopped(link: &Outgoing, shared: &Shared, endpoint: &Endpoint
     }
 }
 
-/// Runs the streams of one connection until it ends. Returns the connection that replaces a fallback.
+/// Runs the streams of one connection until it ends. Returns the connection on another path that replaces it.
 async fn serve(link: &Outgoing, dialler: Dialler<'_>, dialled: &Dialled, return_interval: Duration) -> Option<Dialled> {
     let Dialled { connection, path, address, .. } = dialled;
     let shared = dialler.shared;
@@ -331,7 +336,8 @@ async fn serve(link: &Outgoing, dialler: Dialler<'_>, dialled: &Dialled, return_
     link.open(tls::negotiated(connection, &peer));
     shared.counters.connects.fetch_add(1, Ordering::Relaxed);
     (shared.handler)(Inbound::Connected(link.peer));
-    let is_fallback = path.is_tunnel() != dialler.order.prefers_tcp();
+    let is_fallback = dialler.is_fallback(path);
+    let may_fall_back = !is_fallback && dialler.order == PathOrder::UdpFirst;
     let mut replacement = None;
     let cause = tokio::select! {
         cause = connection.closed() => cause.to_string(),
@@ -341,6 +347,10 @@ async fn serve(link: &Outgoing, dialler: Dialler<'_>, dialled: &Dialled, return_
         preferred = dial_preferred_path(dialler, address, return_interval), if is_fallback => {
             replacement = Some(preferred);
             "the preferred path works again".to_owned()
+        }
+        tunnel = dial_tunnel_if_unusable(link, dialler, address), if may_fall_back => {
+            replacement = Some(tunnel);
+            "UDP loses too many packets".to_owned()
         }
         cause = write_queue(&link.control, control, shared) => cause,
         cause = write_queue(&link.bulk, bulk, shared) => cause,
@@ -358,6 +368,17 @@ async fn dial_preferred_path(dialler: Dialler<'_>, address: &str, interval: Dura
     let dialler = Dialler { order: dialler.order.without_fallback(), ..dialler };
     loop {
         tokio::time::sleep(interval).await;
+        if let Ok(dialled) = dialler.dial(address).await {
+            return dialled;
+        }
+    }
+}
+
+/// A connection never times out while some packets get through, such as the small ones.
+async fn dial_tunnel_if_unusable(link: &Outgoing, dialler: Dialler<'_>, address: &str) -> Dialled {
+    let dialler = Dialler { order: PathOrder::TcpOnly, ..dialler };
+    loop {
+        link.quality.until_unusable().await;
         if let Ok(dialled) = dialler.dial(address).await {
             return dialled;
         }

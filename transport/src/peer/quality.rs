@@ -23,6 +23,11 @@ const WINDOW_BYTES_MIN: u64 = 16 << 10;
 /// them it is merely busy.
 const NARROW_BYTES: Range<u64> = 16 << 10..1 << 20;
 
+/// A connection is unusable if it has lost half of its packets, measured over at least this many packets, and in at
+/// least this many samples.
+const UNUSABLE_PACKETS_MIN: u64 = 40;
+const UNUSABLE_SAMPLES_MIN: usize = 3;
+
 /// The recent history of a link.
 pub(crate) struct Quality(Mutex<History>);
 
@@ -63,6 +68,16 @@ impl Quality {
         }
     }
 
+    /// Waits until the present connection loses so much that another path cannot be worse.
+    pub(super) async fn until_unusable(&self) {
+        loop {
+            tokio::time::sleep(SAMPLE_INTERVAL / 4).await;
+            if self.0.lock().is_unusable() {
+                return;
+            }
+        }
+    }
+
     pub(super) fn on_disconnect(&self) {
         let mut history = self.0.lock();
         history.changed_at = Instant::now();
@@ -77,6 +92,21 @@ impl Quality {
 }
 
 impl History {
+    fn is_unusable(&self) -> bool {
+        let mut sent = 0;
+        let mut lost = 0;
+        let mut bad_samples = 0;
+        for (earlier, sample) in self.samples.iter().rev().take_while(|it| it.at > self.changed_at).enumerate() {
+            sent += sample.sent_packets;
+            lost += sample.lost_packets;
+            bad_samples += usize::from(sample.lost_packets > 0);
+            if sent >= UNUSABLE_PACKETS_MIN && earlier + 1 >= UNUSABLE_SAMPLES_MIN {
+                return 2 * lost >= sent && bad_samples >= UNUSABLE_SAMPLES_MIN;
+            }
+        }
+        false
+    }
+
     fn judge(&mut self, now: Instant) {
         let History { samples, latest, .. } = self;
         samples.retain(|sample| now.duration_since(sample.at) <= WINDOW);
@@ -110,7 +140,7 @@ impl Sample {
 mod tests {
     use super::*;
 
-    fn is_lossy_after(percents: &[u64]) -> bool {
+    fn after(percents: &[u64]) -> History {
         let mut history = Quality::new().0.into_inner();
         let mut at = Instant::now();
         for percent in percents {
@@ -118,7 +148,19 @@ mod tests {
             history.samples.push_back(Sample { at, sent_packets: 100, lost_packets: *percent, is_congested: false });
             history.judge(at);
         }
-        history.latest.is_lossy
+        history
+    }
+
+    fn is_lossy_after(percents: &[u64]) -> bool {
+        after(percents).latest.is_lossy
+    }
+
+    #[test]
+    fn a_connection_is_unusable_only_while_it_keeps_losing_half_of_its_packets() {
+        assert!(after(&[0, 0, 60, 60, 60]).is_unusable());
+        for percents in [&[25; 10][..], &[0, 100, 100], &[90, 90, 90, 0]] {
+            assert!(!after(percents).is_unusable(), "{percents:?}");
+        }
     }
 
     #[test]

@@ -3,12 +3,15 @@
 //! CUBIC takes every lost or late packet for congestion. Unlike TCP on Linux, quinn does not undo its reaction
 //! when a late packet arrives after all. A minimum window keeps such a link usable. If the link really is too
 //! narrow for that window, the loss becomes heavy, and the minimum is suspended.
+//!
+//! A minimum window still limits a long link. For the messages between peers, light loss therefore counts as
+//! congestion only if the round trips show a queue, much as in TCP Veno.
 
 use quinn::congestion::{Controller, ControllerFactory, CubicConfig};
 use quinn_proto::RttEstimator;
 use std::any::Any;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// This window is large enough to send a whole append in the first round trip of an idle connection.
 const INITIAL_WINDOW_BYTES: u64 = 256 << 10;
@@ -16,13 +19,50 @@ const HEAVY_LOSS_PERCENT: u64 = 7;
 /// The loss is measured over at most this much of the latest traffic.
 const HISTORY_BYTES: u64 = 2 << 20;
 
-/// Creates controllers with a minimum window of this many bytes.
-pub(super) struct MinimumWindow(pub(super) u64);
+/// A round trip that is this much longer than the shortest one shows a queue. RFC 9406 uses the same limit.
+const QUEUEING_MIN: Duration = Duration::from_millis(4);
+
+/// Creates the controllers for one kind of traffic.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Traffic {
+    /// The messages that a node sends to a peer.
+    PeerMessages,
+    /// Snapshots and clients, which yield to those messages.
+    Other,
+}
+
+impl Traffic {
+    fn window_bytes_min(self) -> u64 {
+        match self {
+            Traffic::PeerMessages => 128 << 10,
+            Traffic::Other => 50 << 10,
+        }
+    }
+}
 
 struct BoundedCubic {
     cubic: Box<dyn Controller>,
-    minimum: u64,
+    traffic: Traffic,
     loss: Loss,
+    queue: Queue,
+}
+
+/// Until when the path counts as free of a standing queue.
+#[derive(Clone, Copy, Default)]
+struct Queue(Option<Instant>);
+
+impl Queue {
+    /// One fast packet in each round trip is enough, because the others may have waited for a delayed acknowledgement.
+    fn record(&mut self, now: Instant, round_trip: Duration, shortest: Duration, smoothed: Duration) {
+        // The queues of a local network are much shorter than the limit.
+        if round_trip < shortest + QUEUEING_MIN.min(shortest / 2) {
+            self.0 = Some(now + smoothed);
+        }
+    }
+
+    fn is_empty(self, now: Instant) -> bool {
+        self.0.is_some_and(|until| now <= until)
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -46,25 +86,30 @@ impl Loss {
     }
 }
 
-impl ControllerFactory for MinimumWindow {
+impl ControllerFactory for Traffic {
     fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
         let mut cubic = CubicConfig::default();
         cubic.initial_window(INITIAL_WINDOW_BYTES);
         // The first lost packet of a connection must not count as heavy loss.
         let loss = Loss { delivered_bytes: INITIAL_WINDOW_BYTES, lost_bytes: 0 };
-        Box::new(BoundedCubic { cubic: Arc::new(cubic).build(now, mtu), minimum: self.0, loss })
+        Box::new(BoundedCubic { cubic: Arc::new(cubic).build(now, mtu), traffic: *self, loss, queue: Queue::default() })
     }
 }
 
 impl Controller for BoundedCubic {
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, is_app_limited: bool, round_trip: &RttEstimator) {
         self.loss.record(bytes, 0);
+        self.queue.record(now, now.saturating_duration_since(sent), round_trip.min(), round_trip.get());
         self.cubic.on_ack(now, sent, bytes, is_app_limited, round_trip);
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {
         self.loss.record(0, lost_bytes);
-        self.cubic.on_congestion_event(now, sent, is_persistent, lost_bytes);
+        // An event without lost bytes is an explicit notification from a router.
+        let is_light_loss = lost_bytes > 0 && !is_persistent && !self.loss.is_heavy();
+        if !(self.traffic == Traffic::PeerMessages && is_light_loss && self.queue.is_empty(now)) {
+            self.cubic.on_congestion_event(now, sent, is_persistent, lost_bytes);
+        }
     }
 
     fn on_mtu_update(&mut self, mtu: u16) {
@@ -72,7 +117,7 @@ impl Controller for BoundedCubic {
     }
 
     fn window(&self) -> u64 {
-        self.cubic.window().max(if self.loss.is_heavy() { 0 } else { self.minimum })
+        self.cubic.window().max(if self.loss.is_heavy() { 0 } else { self.traffic.window_bytes_min() })
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
@@ -95,11 +140,27 @@ mod tests {
     #[test]
     fn the_minimum_holds_until_the_loss_is_heavy() {
         let now = Instant::now();
-        let mut controller = Arc::new(MinimumWindow(100_000)).build(now, 1200);
+        let mut controller = Arc::new(Traffic::PeerMessages).build(now, 1200);
         controller.on_congestion_event(now, now, true, 1200);
-        assert_eq!(controller.window(), 100_000);
+        assert_eq!(controller.window(), 128 << 10);
         controller.on_congestion_event(now, now, true, 50_000);
         assert_eq!(controller.window(), 2400);
+    }
+
+    #[test]
+    fn light_loss_shrinks_the_window_of_peer_messages_only_if_there_is_a_queue() {
+        let window_after_loss = |traffic: Traffic, round_trip_ms| {
+            let now = Instant::now();
+            let cubic = Arc::new(traffic).build(now, 1200).into_any().downcast::<BoundedCubic>();
+            let mut controller = cubic.ok().unwrap();
+            let [round_trip, shortest] = [round_trip_ms, 6].map(Duration::from_millis);
+            controller.queue.record(now, round_trip, shortest, round_trip);
+            controller.on_congestion_event(now, now, false, 1200);
+            controller.window()
+        };
+        assert_eq!(window_after_loss(Traffic::PeerMessages, 7), INITIAL_WINDOW_BYTES);
+        assert!(window_after_loss(Traffic::PeerMessages, 10) < INITIAL_WINDOW_BYTES);
+        assert!(window_after_loss(Traffic::Other, 7) < INITIAL_WINDOW_BYTES);
     }
 
     #[test]

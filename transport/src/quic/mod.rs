@@ -36,7 +36,7 @@ pub(crate) mod socket;
 pub(crate) mod tls;
 pub(crate) mod verifier;
 
-use crate::quic::congestion::MinimumWindow;
+use crate::quic::congestion::Traffic;
 use crate::quic::error::{Refusal, RefusalCode};
 use crate::quic::log_limit::LogLimit;
 use crate::quic::socket::QuicSocket;
@@ -78,10 +78,6 @@ const ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_millis(5);
 const PEER_ACKNOWLEDGEMENT_DELAY: Duration = Duration::from_millis(25);
 /// A packet counts as lost by its age alone, however many packets have overtaken it (RFC 8985).
 const LOST_AFTER_ROUND_TRIPS: f32 = 1.5;
-/// The minimum congestion window for the messages that a node sends to a peer.
-const PEER_CONGESTION_WINDOW_BYTES_MIN: u64 = 128 << 10;
-/// Snapshots and clients have a smaller minimum, so that they yield to those messages.
-const CONGESTION_WINDOW_BYTES_MIN: u64 = 50 << 10;
 /// The maximum datagram size, for paths with jumbo frames. quinn sends ten datagrams in one call,
 /// and together they must fit in 64 KiB.
 pub(crate) const DATAGRAM_BYTES_MAX: u16 = 6500;
@@ -134,7 +130,7 @@ pub(crate) fn ping(connection: &Connection, protocol: Protocol) {
     connection.set_receive_window(window.into());
 }
 
-fn transport(protocol: Protocol, window_bytes_min: u64) -> Arc<TransportConfig> {
+fn transport(protocol: Protocol, traffic: Traffic) -> Arc<TransportConfig> {
     let (stream_window, window) = windows(protocol);
     let idle = IDLE_TIMEOUT.try_into().expect("a few seconds fit QUIC's variable-length integer");
     let (mut acknowledgements, mut datagrams) = (AckFrequencyConfig::default(), quinn::MtuDiscoveryConfig::default());
@@ -164,7 +160,7 @@ fn transport(protocol: Protocol, window_bytes_min: u64) -> Arc<TransportConfig> 
         }))
         .mtu_discovery_config(Some(datagrams))
         .ack_frequency_config(Some(acknowledgements))
-        .congestion_controller_factory(Arc::new(MinimumWindow(window_bytes_min)))
+        .congestion_controller_factory(Arc::new(traffic))
         .packet_threshold(u32::MAX)
         .time_threshold(LOST_AFTER_ROUND_TRIPS)
         .datagram_receive_buffer_size(None)
@@ -235,7 +231,7 @@ pub(crate) fn listen(bind: SocketAddr, protocol: Protocol, credentials: &Credent
 pub(crate) fn server_config(protocol: Protocol, credentials: &Credentials) -> quinn::ServerConfig {
     let mut server = quinn::ServerConfig::with_crypto(credentials.server_config(protocol));
     server
-        .transport_config(transport(protocol, CONGESTION_WINDOW_BYTES_MIN))
+        .transport_config(transport(protocol, Traffic::Other))
         .max_incoming(INCOMING_MAX)
         .incoming_buffer_size(INCOMING_BUFFER_BYTES)
         .incoming_buffer_size_total(INCOMING_BUFFER_TOTAL_BYTES);
@@ -281,8 +277,8 @@ pub(crate) fn dial_config(protocol: Protocol, credentials: &Credentials) -> quin
     config.transport_config(transport(
         protocol,
         match protocol {
-            Protocol::Peer => PEER_CONGESTION_WINDOW_BYTES_MIN,
-            Protocol::Client => CONGESTION_WINDOW_BYTES_MIN,
+            Protocol::Peer => Traffic::PeerMessages,
+            Protocol::Client => Traffic::Other,
         },
     ));
     config
@@ -291,7 +287,7 @@ pub(crate) fn dial_config(protocol: Protocol, credentials: &Credentials) -> quin
 /// Returns the configuration for dialling without a certificate.
 pub(crate) fn enrolment_config() -> quinn::ClientConfig {
     let mut config = quinn::ClientConfig::new(crate::quic::tls::enrolment_config());
-    config.transport_config(transport(Protocol::Client, CONGESTION_WINDOW_BYTES_MIN));
+    config.transport_config(transport(Protocol::Client, Traffic::Other));
     config
 }
 

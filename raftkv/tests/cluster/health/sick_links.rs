@@ -87,3 +87,19 @@ async fn a_node_joins_and_is_reached_through_a_relay_without_udp() {
     let _hidden = Fault::link(&json!({"from": [CLIENT], "to": [2], "loss": 1}));
     cluster.until("raftkv-cli put key value").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs testbed: make test-all"]
+async fn nodes_use_tcp_if_only_small_datagrams_get_through() {
+    let Some(bed) = Bed::enter() else { return };
+    let cluster = bed.start(3).await;
+    for node in &cluster.nodes {
+        let rule = "ip saddr 10.0.0.1-10.0.0.3 udp length gt 1100 drop";
+        node.machine()
+            .run(&format!("nft 'table ip own {{ chain in {{ type filter hook input priority 0; {rule}; }}; }}'"));
+    }
+    cluster.until("head -c 5000 /dev/urandom | raftkv-cli put key - --timeout 5s").await;
+    for node in 0..3 {
+        serves(&cluster, node).await;
+    }
+}
