@@ -337,7 +337,7 @@ impl Error {
             Error::AnswerForgotten { .. } => "read the key to see whether the write was applied",
             Error::Internal { .. } => "see the node's log",
             Error::Corrupt { .. } => {
-                "see the node's log, and do not delete anything; the other nodes still hold the data"
+                "see the node's log, and do not delete anything; any other nodes still hold the data"
             }
         }
     }

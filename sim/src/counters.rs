@@ -58,6 +58,8 @@ pub const SOMETIMES: &[&str] = &[
     "sickness: one broken link",
     "sickness: a broken link after a slow leader",
     "sickness: two damaged states",
+    "sickness: two damaged states stopped applying",
+    "sickness: slow reads",
     "sickness: all nodes stopped applying",
     "sickness: all links were narrow",
     "disk: all lost",

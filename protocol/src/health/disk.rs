@@ -4,8 +4,8 @@ use super::Kind;
 use super::member::{Finding, WAIT_MS_MAX, finding};
 use crate::internal::operations::Report;
 
-/// A disk is slow if each of its latest writes has taken this long.
-const SYNC_US_SLOW: u64 = 250_000;
+/// A disk is slow if each of its latest writes, or each of its latest reads, has taken this long.
+const ACCESS_US_SLOW: u64 = 250_000;
 /// A step of a flush writes some megabytes.
 const FLUSH_MS_SLOW: u64 = 10_000;
 const CHECK_DISK: &str =
@@ -62,10 +62,11 @@ pub(super) fn warnings(report: &Report) -> Vec<Finding> {
     if report.disk_wait_ms > WAIT_MS_MAX {
         return found;
     }
-    if report.sync_us >= SYNC_US_SLOW {
+    let mut accesses = [("writes", report.sync_us), ("reads", report.read_us)].into_iter();
+    if let Some((kind, time_us)) = accesses.find(|(_, time_us)| *time_us >= ACCESS_US_SLOW) {
         let message = format!(
-            "its disk is slow: each of its latest writes took at least {} ms, and its clients wait for them",
-            report.sync_us / 1000
+            "its disk is slow: each of its latest {kind} took at least {} ms, and its clients wait for them",
+            time_us / 1000
         );
         found.push(finding(Kind::DiskSlow, message, next));
     } else if report.flush_wait_ms >= FLUSH_MS_SLOW {

@@ -15,6 +15,8 @@ pub(crate) struct Findings(Mutex<Found>);
 pub(crate) struct Found {
     /// The first corruption. Only a new state or a restart removes it.
     pub(crate) corruption: Option<StateError>,
+    /// The corruption that has ended one of the node's threads. Only a restart removes it.
+    pub(crate) halt: Option<StateError>,
     pub(crate) missing: Option<PathBuf>,
     /// The latest read that the disk has failed. A later scrub that succeeds removes it.
     pub(crate) read_error: Option<(Instant, String)>,
@@ -36,10 +38,18 @@ impl Findings {
         if !state_is_damaged(&error) {
             return self.record_read_error(error.to_string());
         }
-        self.lock().corruption.get_or_insert_with(|| {
-tracing::error!(%error, "this node's state is damaged; see \"A running node finds damage\" in docs/operations/troubleshooting.md");
-error
-});
+        let mut found = self.lock();
+        if found.corruption.is_none() {
+            let section = "\"A running node finds damage\" in docs/operations/troubleshooting.md";
+            tracing::error!(%error, "this node's state is damaged; see {section}");
+            found.corruption = Some(error);
+        }
+    }
+
+    /// Records that a thread has ended because the state is damaged.
+    pub(crate) fn record_halt(&self, error: StateError) {
+        self.lock().halt.get_or_insert_with(|| error.clone());
+        self.record(error);
     }
 
     pub(crate) fn record_read_error(&self, error: String) {
@@ -66,18 +76,22 @@ error
 
 impl Found {
     pub(crate) fn is_readable(&self) -> bool {
-        self.corruption.is_none() && self.missing.is_none() && self.read_error.is_none()
+        self.first_corruption().is_none() && self.missing.is_none() && self.read_error.is_none()
     }
 
     /// Describes why the state needs a repair.
     pub(crate) fn damage(&self) -> Option<String> {
         let missing = self.missing.as_ref().map(|file| format!("{} is missing or incomplete", file.display()));
-        missing.or_else(|| self.corruption.as_ref().map(ToString::to_string))
+        missing.or_else(|| self.first_corruption().map(ToString::to_string))
     }
 
     /// Returns the failure with which the node stops in order to be repaired.
     pub(crate) fn failure(&self) -> Option<NodeFailure> {
         let missing = self.missing.clone().map(|file| NodeFailure::Displaced { file });
-        missing.or_else(|| self.corruption.clone().map(NodeFailure::State))
+        missing.or_else(|| self.first_corruption().cloned().map(NodeFailure::State))
+    }
+
+    fn first_corruption(&self) -> Option<&StateError> {
+        self.corruption.as_ref().or(self.halt.as_ref())
     }
 }

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 /// Older attempts to fetch a snapshot are not counted.
 const SNAPSHOT_WINDOW: Duration = Duration::from_secs(600);
-/// Durable writes are timed in periods of at least this length.
-const SYNC_PERIOD: Duration = Duration::from_secs(1);
-/// A disk counts as slow only if it had no fast write in this many periods, so one stall is not enough.
-const SYNC_PERIODS: usize = 4;
+/// Accesses to the disk are timed in periods of at least this length.
+const PERIOD: Duration = Duration::from_secs(1);
+/// A disk counts as slow only if it had no fast access in this many periods, so one stall is not enough.
+const PERIODS: usize = 4;
 
 /// The condition of the disk, and of snapshot transfers to this node.
 #[derive(Default)]
@@ -23,8 +23,8 @@ pub(crate) struct Vitals {
     pub(crate) disk: Mutex<DiskCondition>,
     pub(crate) of_driver: Mutex<Measurements>,
     pub(crate) history: Mutex<HistoryTimes>,
-    /// The start of each of the latest periods with durable writes, and the fastest write in it.
-    syncs: Mutex<VecDeque<(Instant, Duration)>>,
+    pub(crate) sync_times: AccessTimes,
+    pub(crate) read_times: AccessTimes,
     snapshots: Mutex<Snapshots>,
 }
 
@@ -76,28 +76,35 @@ impl DiskActivity {
     }
 }
 
+/// The start of each of the latest periods with accesses to the disk, and the fastest access in it.
+#[derive(Default)]
+pub(crate) struct AccessTimes(Mutex<VecDeque<(Instant, Duration)>>);
+
+impl AccessTimes {
+    /// Records an access that has just finished.
+    pub(crate) fn record(&self, began: Instant) {
+        let time = began.elapsed();
+        let mut periods = self.0.lock();
+        match periods.back_mut().filter(|(start, _)| began.duration_since(*start) < PERIOD) {
+            Some((_, fastest)) => *fastest = time.min(*fastest),
+            None => periods.push_back((began, time)),
+        }
+        if periods.len() > PERIODS {
+            periods.pop_front();
+        }
+    }
+
+    /// How long each of the latest accesses has taken at least, or zero if there were too few.
+    pub(crate) fn least(&self) -> Duration {
+        let periods = self.0.lock();
+        periods.iter().map(|(_, fastest)| *fastest).min().filter(|_| periods.len() == PERIODS).unwrap_or_default()
+    }
+}
+
 impl Vitals {
     /// How long the oldest unfinished write to the disk has taken so far.
     pub(crate) fn disk_wait(&self) -> Duration {
         self.log.wait().max(self.probe.wait())
-    }
-
-    /// Records a durable write that has just finished.
-    pub(crate) fn record_sync(&self, began: Instant) {
-        let (time, mut syncs) = (began.elapsed(), self.syncs.lock());
-        match syncs.back_mut().filter(|(start, _)| began.duration_since(*start) < SYNC_PERIOD) {
-            Some((_, fastest)) => *fastest = time.min(*fastest),
-            None => syncs.push_back((began, time)),
-        }
-        if syncs.len() > SYNC_PERIODS {
-            syncs.pop_front();
-        }
-    }
-
-    /// How long each of the latest durable writes has taken at least, or zero if there were too few.
-    pub(crate) fn sync_time(&self) -> Duration {
-        let syncs = self.syncs.lock();
-        syncs.iter().map(|(_, fastest)| *fastest).min().filter(|_| syncs.len() == SYNC_PERIODS).unwrap_or_default()
     }
 
     pub(crate) fn begin_snapshot(&self) {

@@ -1,31 +1,55 @@
 //! Reports failures of a node's threads.
 //!
 //! The server's owner learns of them from [`Node::failed`](crate::Node::failed) and exits the
-//! process.
+//! process. A thread that meets a damaged state ends too, but the node keeps voting until its turn for a repair
+//! (`docs/decisions/0041-scrubbing.md`).
 
+use crate::metrics::findings::Findings;
+use replica::internal::exit::state_is_damaged;
 use replica::internal::failure::NodeFailure;
+use replica::internal::members::Members;
+use std::sync::Arc;
 use tokio::sync::mpsc;
 
 /// Reports failures that stop the node.
 #[derive(Clone)]
-pub(crate) struct FailureReporter(mpsc::UnboundedSender<NodeFailure>);
+pub(crate) struct FailureReporter {
+    sender: mpsc::UnboundedSender<NodeFailure>,
+    postponement: Option<(Arc<Findings>, Arc<Members>)>,
+}
 
 impl FailureReporter {
     /// Creates a reporter and its receiver.
     pub(crate) fn new() -> (FailureReporter, mpsc::UnboundedReceiver<NodeFailure>) {
         let (sender, receiver) = mpsc::unbounded_channel();
-        (FailureReporter(sender), receiver)
+        (FailureReporter { sender, postponement: None }, receiver)
     }
 
-    /// Reports a failure. The first failure that is reported stops the node.
-    pub(crate) fn report(&self, error: NodeFailure) {
+    /// Returns a reporter that records a damaged state in `findings` instead, if other voters can repair it.
+    pub(crate) fn postponing_damage(self, findings: Arc<Findings>, members: Arc<Members>) -> FailureReporter {
+        FailureReporter { postponement: Some((findings, members)), ..self }
+    }
+
+    /// Reports the failure of a thread, which must end.
+    pub(crate) fn report(&self, failure: NodeFailure) {
+        if let (NodeFailure::State(error), Some((findings, members))) = (&failure, &self.postponement)
+            && state_is_damaged(error)
+            && members.have_other_voters()
+        {
+            return findings.record_halt(error.clone());
+        }
+        self.stop(failure);
+    }
+
+    /// Stops the node, unless an earlier failure has done so.
+    pub(crate) fn stop(&self, error: NodeFailure) {
         if let NodeFailure::Removed { .. } = error {
             tracing::warn!("{error}");
         } else {
             tracing::error!("{error}");
         }
         // There is no receiver if the server is already stopping.
-        let _ = self.0.send(error);
+        let _ = self.sender.send(error);
     }
 
     /// Returns a guard that reports a failure if it is dropped during a panic.

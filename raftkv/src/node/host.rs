@@ -156,7 +156,7 @@ impl Host for ThreadHost {
             && !before.may_begin_repair
             && let Some(failure) = self.findings.lock().failure()
         {
-            self.failures.report(failure);
+            self.failures.stop(failure);
         }
     }
 

@@ -3,6 +3,7 @@
 use crate::clock::{Clock, Freshness};
 use crate::config::{Configuration, MemoryPlan};
 use crate::metrics::Metrics;
+use crate::metrics::findings::Findings;
 use crate::node::access_log::AccessLog;
 use crate::node::applied::AppliedEntries;
 use crate::node::certificates::Certificates;
@@ -72,6 +73,8 @@ impl Handles {
             membership,
             recovered.moves.clone(),
         ));
+        let findings = Arc::new(Findings::default());
+        let failures = failures.postponing_damage(findings.clone(), members.clone());
         let removal = Arc::new(Removal::new(members.clone()));
         let reporter = Arc::new(StatusReporter::new(
             config,
@@ -90,7 +93,7 @@ impl Handles {
             has_gone_back: recovered.has_gone_back.into(),
             role,
             log: recovered.log.reader().without_poisoning(),
-            findings: Arc::default(),
+            findings,
             is_unfit: Arc::default(),
             peer_paths: config.network.peer_paths(),
             clients: Arc::new(ClientCertificates::new(recovered.shared.clone(), access_log.clone())),

@@ -81,7 +81,8 @@ impl ShuttingDown for Stopping {
         drop(server.links);
         server.driver_thread.stop().await;
         let outcome = server.failures.try_recv().map_or(Ok(()), Err);
-        if outcome.is_ok() && is_complete {
+        // A thread that has halted may have left the state without its last flush.
+        if outcome.is_ok() && is_complete && server.local.findings.lock().halt.is_none() {
             let (note, applied) = (ShutdownNote::new(server.disk), server.local.shared.published().applied.index);
             if let Err(error) = blocking(move || note.write(applied)).await {
                 tracing::warn!(%error, "cannot record the graceful shutdown; the next start assumes a crash");

@@ -118,9 +118,10 @@ impl LocalNode {
             | ReadError::GivenUp
             | ReadError::Engine(_) => return,
         };
-        // Nobody can repair the only voter, so the writes that it would still accept could be lost.
-        if state_is_damaged(&error) && !self.members.have_other_voters() {
-            return self.failures.report(NodeFailure::State(error));
+        // Nobody can repair the only voter, so the writes that it would still accept could be lost. But once the verdict
+        // has reported the damage, the operator needs the node to export the other keys.
+        if state_is_damaged(&error) && !self.members.have_other_voters() && self.findings.lock().damage().is_none() {
+            return self.failures.stop(NodeFailure::State(error));
         }
         self.findings.record(error);
     }

@@ -55,6 +55,11 @@ impl<L: LogStore> LogWorker<L> {
         Ok(Input::Compacted { position, log_bytes: self.log.bytes() })
     }
 
+    /// Returns the input that makes the driver drop an old segment, if the last check has missed one.
+    pub fn lost_segment(&self) -> Option<Input> {
+        self.log.lacks_old_segment().then_some(Input::LogDamaged)
+    }
+
     /// Does a step of a purge.
     ///
     /// # Errors

@@ -142,15 +142,22 @@ impl Factory {
         for (name, length) in files {
             let path = self.disk.path(name);
             let fits = *length == self.config.segment_bytes.next_multiple_of(FIRST_RECORD);
-            if may_reuse && fits && self.spares.len() < self.config.recycled_segments_max {
+            let (action, result) = if may_reuse && fits && self.spares.len() < self.config.recycled_segments_max {
                 let spare = spare_name(self.next_spare);
                 self.next_spare += 1;
-                self.disk.rename(name, &spare).map_err(|source| LogError::io("recycle", &path, source))?;
-                self.spares.push(spare);
+                let Err(source) = self.disk.rename(name, &spare) else {
+                    self.spares.push(spare);
+                    continue;
+                };
+                ("recycle", Err(source))
             } else {
-                self.disk.remove(name).map_err(|source| LogError::io("remove", &path, source))?;
-                self.bytes.fetch_sub(*length, Ordering::Relaxed);
+                ("remove", self.disk.remove(name))
+            };
+            // Somebody may have deleted the file while it was open (`log/presence.rs`).
+            if let Some(source) = result.err().filter(|source| source.kind() != std::io::ErrorKind::NotFound) {
+                return Err(LogError::io(action, &path, source));
             }
+            self.bytes.fetch_sub(*length, Ordering::Relaxed);
         }
         if let Some((name, _)) = files.first() {
             let path = self.disk.path(name);

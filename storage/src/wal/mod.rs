@@ -156,6 +156,12 @@ pub trait LogStore: Send {
         Ok(None)
     }
 
+    /// Whether the last search for a displaced file has missed a segment that is no longer written.
+    #[doc(hidden)]
+    fn lacks_old_segment(&self) -> bool {
+        false
+    }
+
     /// Does a step of a purge.
     ///
     /// # Errors

@@ -35,6 +35,24 @@ fn a_log_that_was_deleted_replaced_moved_or_overwritten_is_noticed() {
 }
 
 #[test]
+fn a_deleted_old_segment_stays_readable_until_it_is_compacted() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut log, _) = SegmentedLog::open(folder.path(), small_config()).unwrap();
+    let writes: Vec<_> = (1..30).map(|index| run(1, index, 1, 5000)).collect();
+    writes.chunks(1).for_each(|write| log.write(write).unwrap());
+    std::fs::remove_file(folder.path().join("00000000000000000001.wal")).unwrap();
+    assert_eq!((log.find_displaced().unwrap(), log.lacks_old_segment()), (None, true));
+    let first = writes[0].entries[0].index;
+    assert_eq!(log.reader().entries(raft::LogRange { first, last: first }, 0).unwrap(), writes[0].entries);
+
+    log.compact(writes[27].entries[0].position()).unwrap();
+    log.write(&[run(1, 30, 1, 5000)]).unwrap();
+    assert_eq!((log.find_displaced().unwrap(), log.lacks_old_segment()), (None, false));
+    drop(log);
+    SegmentedLog::open(folder.path(), small_config()).unwrap();
+}
+
+#[test]
 fn recycled_segments_are_not_missed() {
     let folder = tempfile::tempdir().unwrap();
     let (mut log, _) = SegmentedLog::open(folder.path(), small_config()).unwrap();

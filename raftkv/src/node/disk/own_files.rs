@@ -16,7 +16,7 @@ use std::sync::Arc;
 use storage::state::StateStore;
 use storage::wal::disk::RealDisk;
 
-const IDENTITY: &str = "IDENTITY";
+pub(crate) const IDENTITY: &str = "IDENTITY";
 
 /// The directory of the state that the node has opened.
 pub(crate) struct OpenedState {

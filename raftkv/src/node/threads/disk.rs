@@ -141,6 +141,6 @@ impl DiskThread {
         };
         let began = Instant::now();
         file.write_all(b"probe")?;
-        file.sync_data().inspect(|()| self.metrics.vitals.record_sync(began))
+        file.sync_data().inspect(|()| self.metrics.vitals.sync_times.record(began))
     }
 }

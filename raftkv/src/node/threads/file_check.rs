@@ -5,6 +5,7 @@ use super::space::is_stopped;
 use crate::config::Configuration;
 use crate::metrics::Metrics;
 use crate::metrics::findings::Findings;
+use crate::node::disk::own_files::IDENTITY;
 use flume::Receiver;
 use replica::internal::shared_state::SharedState;
 use rustix::io::Errno;
@@ -12,9 +13,9 @@ use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use storage::state::{EngineError, RocksEngine};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -27,8 +28,10 @@ pub(crate) struct FileCheck {
     findings: Arc<Findings>,
     metrics: Arc<Metrics>,
     data_dir: PathBuf,
-    /// The files outside the log and the state that this start has found.
-    other_files: Vec<PathBuf>,
+    /// The contents of the identity file, which never change.
+    identity: Option<Vec<u8>>,
+    /// The certificates and keys that this start has found.
+    pem_files: Vec<PathBuf>,
 }
 
 impl FileCheck {
@@ -40,9 +43,10 @@ impl FileCheck {
     ) -> FileCheck {
         let data_dir = config.node.data_dir.clone();
         let tls = config.tls.clone();
-        let files = [data_dir.join("IDENTITY"), tls.ca, tls.cert, tls.key, tls.api_cert, tls.api_key];
-        let other_files = files.into_iter().chain(tls.api_client_ca).filter(|file| file.is_file()).collect();
-        FileCheck { shared, findings, metrics, data_dir, other_files }
+        let files = [tls.ca, tls.cert, tls.key, tls.api_cert, tls.api_key];
+        let pem_files = files.into_iter().chain(tls.api_client_ca).filter(|file| file.is_file()).collect();
+        let identity = fs::read(data_dir.join(IDENTITY)).ok();
+        FileCheck { shared, findings, metrics, data_dir, identity, pem_files }
     }
 
     /// Runs until the sender of `stop` is dropped.
@@ -73,8 +77,10 @@ impl FileCheck {
         // Requests may not touch a failing disk for a long time, because the data that they use is cached.
         let tables = engine.table_files()?;
         let Some((table, bytes)) = tables.get(rand::random_range(0..tables.len().max(1))) else { return Ok(()) };
+        let began = Instant::now();
         let read =
             self.metrics.vitals.read.during(|| File::open(table)?.read_at(&mut [0], rand::random_range(0..=*bytes)));
+        self.metrics.vitals.read_times.record(began);
         if let Err(error) = read
             && error.kind() != ErrorKind::NotFound
         {
@@ -84,11 +90,9 @@ impl FileCheck {
     }
 
     fn find_unusable_file(&self) -> Option<String> {
-        self.other_files.iter().find_map(|file| match fs::read(file) {
-            Ok(contents) => contents.is_empty().then(|| format!("{} is empty", file.display())),
-            Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) => None,
-            Err(error) => Some(format!("{}: {error}", file.display())),
-        })
+        let is_unchanged = |contents: &[u8]| self.identity.as_ref().is_none_or(|identity| identity == contents);
+        describe_fault(&self.data_dir.join(IDENTITY), is_unchanged)
+            .or_else(|| self.pem_files.iter().find_map(|file| describe_fault(file, is_pem)))
     }
 
     /// A file system without a limit reports zero inodes.
@@ -97,4 +101,19 @@ impl FileCheck {
             ["state", "wal"].into_iter().filter_map(|name| rustix::fs::statvfs(self.data_dir.join(name)).ok());
         volumes.filter(|it| it.f_favail < FREE_INODES_MIN.min(it.f_files / 10)).map(|it| it.f_favail).min()
     }
+}
+
+fn describe_fault(file: &Path, is_intact: impl Fn(&[u8]) -> bool) -> Option<String> {
+    match fs::read(file) {
+        Ok(contents) => (!is_intact(&contents)).then(|| format!("{} is incomplete or damaged", file.display())),
+        Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) => None,
+        Err(error) => Some(format!("{}: {error}", file.display())),
+    }
+}
+
+/// A renewal replaces these files, so their contents cannot be compared with those at the start.
+fn is_pem(contents: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(contents);
+    let sections = text.matches("-----BEGIN ").count();
+    sections > 0 && sections == text.matches("-----END ").count()
 }

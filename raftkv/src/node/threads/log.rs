@@ -84,6 +84,9 @@ impl<L: LogStore> LogWriter<L> {
     fn check_if_due(&mut self) -> Result<(), NodeFailure> {
         if Instant::now() >= self.check_at {
             self.check_files()?;
+            if let Some(input) = self.log.lost_segment() {
+                self.driver.push(input);
+            }
             self.check_at = Instant::now() + CHECK_INTERVAL;
         }
         Ok(())
@@ -110,7 +113,7 @@ impl<L: LogStore> LogWriter<L> {
                 let began = Instant::now();
                 log.write(gathered).inspect(|_| {
                     metrics.log_write_seconds.observe_since(began);
-                    metrics.vitals.record_sync(began);
+                    metrics.vitals.sync_times.record(began);
                     metrics.log_write_entries.observe_count(entries);
                     metrics.log_waiting.dec_by(entries as i64);
                 })

@@ -77,7 +77,7 @@ pub(crate) fn reclaim(
     loop {
         // Gets the reader for each step, because a snapshot may replace the state during the pause.
         let (reader, began) = (shared.reader(), Instant::now());
-        // A RocksDB compaction that meets the damage would stop the node before its turn for a repair.
+        // A RocksDB compaction that meets the damage would keep the node from applying entries until its repair.
         let is_readable = findings.lock().is_readable();
         let step = if is_readable { reclaimer.step(&reader, began) } else { Ok(Reclaimed::Later) };
         let rest = match step {

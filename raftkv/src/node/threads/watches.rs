@@ -65,7 +65,7 @@ impl Gatherer {
         while notifications.recv().is_ok() && self.gather(&mut self.pace.lock()) {}
     }
 
-    /// Returns false if the state is damaged, in which case the node stops.
+    /// Returns false if the state is damaged, in which case the node needs a repair.
     fn gather(&self, pace: &mut Pace) -> bool {
         let began = Instant::now();
         let mut parts = std::iter::from_fn(|| self.hub.gather(&self.shared.reader()).transpose());

@@ -114,7 +114,8 @@ impl Health {
             write_buckets,
             read_buckets,
             settings: Some(node.settings.list()),
-            sync_us: microseconds(vitals.sync_time()),
+            sync_us: microseconds(vitals.sync_times.least()),
+            read_us: microseconds(vitals.read_times.least()),
             commit_us: measured.commit_time.map(microseconds),
             shortages: node
                 .limit_uses(driver.role == Role::Leader)

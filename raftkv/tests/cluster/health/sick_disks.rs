@@ -52,6 +52,7 @@ async fn the_only_voter_reports_its_files_while_its_keys_can_be_saved() {
 
     damage_history(&cluster, &cluster.nodes[0]);
     names(&cluster, 0, "damaged", 0).await;
+    cluster.sh("for revision in $(seq 2 9); do raftkv-cli get key --rev $revision >value || echo $?; done | grep 9");
     serves(&cluster, 0).await;
 }
 
@@ -129,4 +130,55 @@ async fn a_node_warns_of_few_inodes_and_gets_rid_of_a_damaged_log() {
     cluster.nodes[0].kill();
     cluster.start_all().await;
     assert_eq!(cluster.sh("raftkv-cli get key"), "value");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs testbed: make test-all"]
+async fn a_leader_whose_reads_are_slow_is_named_and_replaced() {
+    let Some(bed) = Bed::enter_with(&["-calls=read"]) else { return };
+    let mut cluster = bed.start(3).await;
+    write_history(&mut cluster).await;
+    let sick = cluster.agreed_leader().await;
+    let slow = json!({"call": "read", "path": "sst$", "delay_ns": 400_000_000});
+    let _fault = cluster.nodes[sick].machine().disk_fault(&slow);
+    names(&cluster, (sick + 1) % 3, "disk_slow", sick).await;
+    replaces(&cluster, (sick + 1) % 3, sick).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_continues_without_an_old_segment_of_its_log() {
+    let mut cluster = Cluster::provision(1);
+    cluster.nodes[0].set_storage("log_segment_mib", 1);
+    cluster.start_all().await;
+    cluster.sh("for i in $(seq 6); do head -c 500000 /dev/urandom | raftkv-cli put key/$i -; done");
+    cluster.sh(&format!("rm $(ls {}/wal/*.wal | head -n 1)", cluster.nodes[0].data().display()));
+    cluster.nodes[0].logs("no longer part").await;
+    cluster.nodes[0].kill();
+    cluster.start_all().await;
+    assert_eq!(cluster.sh("raftkv-cli get key/1 | wc -c"), "500000");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs testbed: make test-all"]
+async fn two_followers_that_cannot_apply_keep_their_votes_and_are_repaired_in_turn() {
+    let Some(bed) = Bed::enter() else { return };
+    let mut cluster = bed.start(3).await;
+    cluster.sh("for i in $(seq 8); do head -c 100000 /dev/urandom | raftkv-cli put key/$i -; done");
+    // After a restart, the values are in one table, and in no cache.
+    cluster.nodes.iter_mut().for_each(|node| _ = node.stop());
+    cluster.start_all().await;
+    let leader = cluster.agreed_leader().await;
+    let followers = || (0..3).filter(|node| *node != leader);
+    for node in followers() {
+        cluster
+            .sh(&format!("printf rot | dd of={} bs=1 seek=350000 conv=notrunc", history_table(&cluster.nodes[node])));
+    }
+    cluster.sh("for i in $(seq 8); do raftkv-cli put key/$i new; done");
+    for node in followers() {
+        assert_eq!(cluster.nodes[node].wait().code(), Some(1));
+        serves(&cluster, leader).await;
+        cluster.nodes[node].start();
+        cluster.nodes[node].logs("this node is repaired").await;
+    }
+    recovers(&cluster).await;
 }

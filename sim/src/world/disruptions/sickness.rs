@@ -26,6 +26,7 @@ const SCRUB_TIME: Duration = Duration::from_secs(2);
 enum Kind {
     StalledApply,
     SlowFlush,
+    SlowReads,
     ReadErrors,
     /// Only the victim's peers notice that their packets are lost.
     LossyLinks,
@@ -34,20 +35,24 @@ enum Kind {
     SlowThenBroken,
     /// The victim and the partner have damaged states.
     Rot,
+    /// Their damage also keeps both from applying entries.
+    RotInApply,
     /// A large delete keeps all nodes busy.
     AllStalled,
     /// The links of whichever node leads are congested.
     AllLinksNarrow,
 }
 
-const KINDS: [(Kind, &str); 9] = [
+const KINDS: [(Kind, &str); 11] = [
     (Kind::StalledApply, "sickness: a leader stopped applying"),
     (Kind::SlowFlush, "sickness: a slow flush"),
+    (Kind::SlowReads, "sickness: slow reads"),
     (Kind::ReadErrors, "sickness: reads failed"),
     (Kind::LossyLinks, "sickness: lossy links"),
     (Kind::BrokenLink, "sickness: one broken link"),
     (Kind::SlowThenBroken, "sickness: a broken link after a slow leader"),
     (Kind::Rot, "sickness: two damaged states"),
+    (Kind::RotInApply, "sickness: two damaged states stopped applying"),
     (Kind::AllStalled, "sickness: all nodes stopped applying"),
     (Kind::AllLinksNarrow, "sickness: all links were narrow"),
 ];
@@ -108,18 +113,22 @@ impl World {
         self.trace_line(format_args!("{name}: nodes {} and {}", victim + 1, partner + 1));
         match kind {
             Kind::StalledApply => self.nodes[victim].state_stalled_until = now + 2 * DURATION,
+            Kind::RotInApply => {
+                [victim, partner].into_iter().for_each(|node| self.nodes[node].state_stalled_until = now + 6 * DURATION)
+            }
             Kind::AllStalled => {
                 self.nodes.iter_mut().for_each(|node| node.state_stalled_until = now + RECOVERY_MAX * 4 / 5)
             }
             Kind::BrokenLink => self.network.cut(&[(victim, partner), (partner, victim)]),
             Kind::SlowThenBroken
             | Kind::SlowFlush
+            | Kind::SlowReads
             | Kind::ReadErrors
             | Kind::LossyLinks
             | Kind::Rot
             | Kind::AllLinksNarrow => {}
         }
-        let rotten = if kind == Kind::Rot { vec![victim, partner] } else { Vec::new() };
+        let rotten = if matches!(kind, Kind::Rot | Kind::RotInApply) { vec![victim, partner] } else { Vec::new() };
         Episode {
             kind,
             began: now,
@@ -181,6 +190,8 @@ impl World {
             | Kind::LossyLinks
             | Kind::SlowThenBroken
             | Kind::BrokenLink
+            | Kind::SlowReads
+            | Kind::RotInApply
             | Kind::Rot => 1,
         };
         let by_priority = if self.checks.model().settings.priorities.is_empty() { 0 } else { 2 };
@@ -192,7 +203,7 @@ impl World {
             let Some(process) = &node.process else { continue };
             let is_unfit = episode.rotten.contains(&index)
                 || (index == victim && matches!(kind, Kind::StalledApply | Kind::ReadErrors));
-            let is_slow = (index == victim && matches!(kind, Kind::SlowFlush | Kind::LossyLinks))
+            let is_slow = (index == victim && matches!(kind, Kind::SlowFlush | Kind::SlowReads | Kind::LossyLinks))
                 || (kind == Kind::BrokenLink && [victim, partner].contains(&index));
             assert!(!(is_due && (is_unfit || is_slow) && node.leads()), "{kind:?}: node {} leads at {now}", node.id);
             let refuses = process.service.host().is_unfit();
@@ -246,6 +257,7 @@ impl World {
             } else {
                 Duration::ZERO
             },
+            read_time: Duration::from_millis(if suffers(Kind::SlowReads, node) { 400 } else { 1 }),
             has_read_errors: suffers(Kind::ReadErrors, node),
             needs_repair,
             // The factor allows for the drift of the node's clock.
@@ -267,6 +279,7 @@ impl World {
         );
         episode.rotten.retain(|rotten| *rotten != node);
         self.kill(node);
+        self.nodes[node].state_stalled_until = self.schedule.now();
         self.nodes[node].disks.wipe();
         self.nodes[node].damage.lost = true;
     }

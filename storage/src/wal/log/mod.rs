@@ -278,6 +278,10 @@ impl LogStore for SegmentedLog {
     fn find_displaced(&mut self) -> Result<Option<PathBuf>, LogError> {
         self.presence.find_displaced(&self.segments)
     }
+
+    fn lacks_old_segment(&self) -> bool {
+        self.presence.lacks_old_segment
+    }
 }
 
 impl Drop for SegmentedLog {

@@ -7,6 +7,9 @@
 //! - The latest write is missing if the log writes to a file that no longer has that name.
 //! - The write that was the latest at the previous check is missing if an older copy has overwritten
 //!   the file since then.
+//!
+//! A missing segment that is no longer written is reported separately. The log can still read it, and needs it only
+//! until the state has stored its entries.
 
 use crate::wal::disk::Disk;
 use crate::wal::error::LogError;
@@ -42,11 +45,13 @@ pub(super) struct Presence {
     disk: Arc<dyn Disk>,
     latest: Option<Sample>,
     checked: Option<Sample>,
+    /// Whether the last check has missed an old segment.
+    pub(super) lacks_old_segment: bool,
 }
 
 impl Presence {
     pub(super) fn new(disk: Arc<dyn Disk>) -> Presence {
-        Presence { disk, latest: None, checked: None }
+        Presence { disk, latest: None, checked: None, lacks_old_segment: false }
     }
 
     /// Records a write that has succeeded.
@@ -56,6 +61,8 @@ impl Presence {
 
     /// Returns the path of a file that is missing, or that lacks a write.
     pub(super) fn find_displaced(&mut self, segments: &VecDeque<Arc<Segment>>) -> Result<Option<PathBuf>, LogError> {
+        let active = segments.back().map(|segment| segment.header.sequence);
+        self.lacks_old_segment = false;
         let segments = segments.iter().map(|segment| (&*segment.name, Some(segment.header.sequence)));
         for (name, sequence) in segments.chain([(high_water::FILE, None)]) {
             match self.has_samples(name, sequence) {
@@ -65,6 +72,7 @@ impl Presence {
                     return Ok(None);
                 }
                 Err(error) if !is_absence(&error) => return Err(LogError::io("check", &self.disk.path(name), error)),
+                Err(_) if sequence.is_some() && sequence < active => self.lacks_old_segment = true,
                 Ok(false) | Err(_) => return Ok(Some(self.disk.path(name))),
             }
         }

@@ -45,7 +45,9 @@ impl<H: Host> Driver<H> {
     /// The state has the effects of the applied entries, so their files can be dropped without a repair.
     pub(in crate::consensus::driver) fn on_damaged_log(&mut self) {
         if !std::mem::replace(&mut self.log_purge.is_damaged, true) {
-            tracing::warn!("a file of the log is damaged, so the node continues its log in new files; check the disk");
+            tracing::warn!(
+                "a file of the log is damaged or missing, so the node continues its log in new files; check the disk"
+            );
             self.on_purge_request(Box::new(|| tracing::info!("the damaged file is no longer part of the log")));
         }
     }

@@ -12,8 +12,8 @@ use std::time::Duration;
 const STALL_TIME: Duration = Duration::from_secs(2);
 /// A node is slow if a step of a flush, or a committed entry, has been waiting for this long.
 const BACKLOG_TIME: Duration = Duration::from_secs(10);
-/// A node is slow if every write to its disk takes this share of the election timeout.
-const SYNCS_PER_TIMEOUT_MIN: u32 = 4;
+/// A node is slow if every write to its disk, or every read, takes this share of the election timeout.
+const ACCESSES_PER_TIMEOUT_MIN: u32 = 4;
 /// A difference between two grades counts once it has lasted this long.
 const CONFIRMATION: Duration = Duration::from_secs(3);
 
@@ -22,6 +22,8 @@ const CONFIRMATION: Duration = Duration::from_secs(3);
 pub struct Symptoms {
     /// How long each of the latest writes to the disk has taken at least.
     pub sync_time: Duration,
+    /// How long each of the latest reads from the disk has taken at least.
+    pub read_time: Duration,
     /// How long the oldest unfinished read or sync has taken so far.
     pub disk_wait: Duration,
     /// How long the current step of a flush has taken so far.
@@ -136,7 +138,7 @@ impl<H: Host> Driver<H> {
             Condition::Stalled
         } else if symptoms.has_read_errors || symptoms.needs_repair {
             Condition::Damaged
-        } else if symptoms.sync_time * SYNCS_PER_TIMEOUT_MIN >= self.config.election_timeout
+        } else if symptoms.sync_time.max(symptoms.read_time) * ACCESSES_PER_TIMEOUT_MIN >= self.config.election_timeout
             || symptoms.flush_wait.max(self.backlogs.age(now)) >= BACKLOG_TIME
             || self.depends_on_poor_link(now)
         {
@@ -173,18 +175,25 @@ impl<H: Host> Driver<H> {
 
     /// Returns what this node tells a peer about itself.
     pub(super) fn fitness_for(&self, peer: NodeId, grade: Grade) -> Fitness {
-        let status = self.node.status();
         Fitness {
             condition: grade.condition.into(),
             unreached: grade.unreached,
             is_link_poor: self.fitness.symptoms.poor_links.contains(&peer),
-            counts: status.repair.is_none()
-                && status.membership.repair_of(status.id).is_none()
-                && !status.installing_snapshot
-                && !self.is_draining,
+            counts: self.counts(),
             needs_repair: self.fitness.symptoms.needs_repair,
             is_verified: self.repair_turn.is_verified,
         }
+    }
+
+    /// Whether this node acknowledges entries. The others assume that a damaged node has stalled only in applying them.
+    pub(super) fn counts(&self) -> bool {
+        let status = self.node.status();
+        let symptoms = &self.fitness.symptoms;
+        status.repair.is_none()
+            && status.membership.repair_of(status.id).is_none()
+            && !status.installing_snapshot
+            && !self.is_draining
+            && !(symptoms.needs_repair && symptoms.disk_wait >= self.stall_time())
     }
 
     fn depends_on_poor_link(&self, now: Instant) -> bool {

@@ -3,6 +3,8 @@
 //! A damaged node still votes and acknowledges entries, and most of its data is still readable. A repair gives
 //! up both for a while. The node therefore waits until the leader has found its own copy intact, and until the
 //! other voters form a majority without it. Damaged voters take turns in the order of their IDs.
+//!
+//! A node whose damage keeps it from applying entries waits too, because a vote and an acknowledgement need only the log.
 
 use super::fitness::Streak;
 use super::probes::PROBE_INTERVAL;
@@ -59,13 +61,15 @@ impl<H: Host> Driver<H> {
         let goes_first = |id: &NodeId| *id < status.id && self.fitness_of(now, *id).is_some_and(|it| it.needs_repair);
         has_intact_copy
             && !status.membership.is_joint()
-            && !voters.iter().any(goes_first)
+            // No other repair relies on a node that does not count.
+            && !(self.counts() && voters.iter().any(goes_first))
             && self.has_majority_without_this_node(now)
     }
 
     pub(super) fn has_majority_without_this_node(&self, now: Instant) -> bool {
         let voters = self.node.status().membership.voters();
         let others = voters.iter().filter_map(|id| self.fitness_of(now, *id));
-        others.filter(|it| it.counts && it.condition() < Condition::Stalled).count() > voters.len() / 2
+        others.filter(|it| it.counts && (it.condition() < Condition::Stalled || it.needs_repair)).count()
+            > voters.len() / 2
     }
 }
