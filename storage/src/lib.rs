@@ -36,7 +36,7 @@ pub mod internal {
     pub use crate::state::tables::restrictions::{Migration, MigrationPhase, Restriction, Restrictions};
     pub use crate::state::tables::session::ResponseLimits;
     pub use crate::state::tables::thresholds::Thresholds;
-    pub use crate::state::tables::times::RESOLUTION_MS;
+    pub use crate::state::tables::times::{Doubt, RESOLUTION_MS};
     pub use crate::state::tables::usage::{Owners, PrefixUsage, Size, Usage};
     pub use crate::state::{
         apply::AGE_STEPS,

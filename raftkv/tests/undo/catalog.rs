@@ -1,7 +1,9 @@
 //! Destinations with several histories, and with gaps.
 
 use super::following::{restore, until_backed_up};
+use super::moment;
 use crate::common::Cluster;
+use crate::common::bed::Bed;
 use crate::operations::backups::{age_key, fill};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -48,4 +50,43 @@ async fn a_gap_is_reported_and_starts_a_new_chain_and_a_restore_reuses_no_revisi
     let _follower = follow();
     cluster.until("raftkv-cli status 2>&1 | grep 'except for a gap' && test $(ls b/*.head | wc -l) = 2").await;
     cluster.says(&restore("b"), 0, "Restored 100 keys");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_never_skips_a_newer_backup_that_it_cannot_read() {
+    let cluster = Cluster::start(1).await;
+    cluster.sh("raftkv-cli put color red; raftkv-cli user add ann; raftkv backup --to b");
+    // Deleting a user creates no revision.
+    let newest = cluster.sh("raftkv-cli user delete ann >&2; raftkv backup --to b");
+    cluster.says(&format!(": >{newest}; {}", restore("b")), 9, "--rev 2");
+    // A restored cluster has another name.
+    let renamed = format!("b/successor_{}", newest.split_once('_').unwrap().1);
+    cluster.says(&format!("mv {newest} {renamed}; {}", restore("b")), 9, "successor_");
+    cluster.says(&restore("b --rev 2"), 0, "Restored 1 key");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs testbed: make test-all"]
+async fn a_restore_learns_of_a_contradicted_clock_from_a_later_chain() {
+    let Some(bed) = Bed::enter() else { return };
+    let mut cluster = bed.start(1).await;
+    let follower = cluster.spawn("raftkv backup --follow --to b", "follow.log");
+    until_backed_up(&cluster).await;
+    cluster.sh("raftkv-cli put color red");
+    let good = moment().await;
+    cluster.sh("raftkv-cli put color green");
+    until_backed_up(&cluster).await;
+    drop(follower);
+    let command = restore(&format!("b --at {good}"));
+    cluster.says(&command, 0, "from revision 2");
+
+    cluster.nodes[0].stop();
+    let _clock = cluster.nodes[0].machine().shift_clock(-5);
+    cluster.start_all().await;
+    cluster.says(&format!("raftkv-cli put color blue; raftkv-cli get color --at {good}"), 8, "clocks have disagreed");
+    // In another directory, the backup process cannot continue the first chain.
+    let follower = cluster.spawn("raftkv backup --follow --to later", "follow.log");
+    cluster.until("ls later/*.head").await;
+    drop(follower);
+    cluster.says(&format!("mv later/* b; {command}"), 8, "clocks have disagreed");
 }

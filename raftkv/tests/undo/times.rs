@@ -108,3 +108,20 @@ async fn a_leader_with_a_wrong_clock_neither_dates_nor_compacts_the_history() {
     assert!(times.times_ms.iter().all(|time_ms| (began_ms - 1000..now_ms() + 1000).contains(time_ms)), "{times:?}");
     assert_eq!(times.compacted, 0);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs testbed: make test-all"]
+async fn a_client_that_contradicts_the_only_clock_gets_candidates_from_all_its_terms() {
+    let Some(bed) = Bed::enter() else { return };
+    let mut cluster = bed.provision(1);
+    let _clock = cluster.nodes[0].machine().shift_clock(-1);
+    cluster.start_all().await;
+    cluster.sh("raftkv-cli put color red");
+    let good = moment().await;
+    cluster.sh("raftkv-cli put color green");
+    for _ in 0..2 {
+        cluster.says(&format!("raftkv-cli rollback color --at {good} --yes"), 8, " and 3");
+        cluster.nodes[0].stop();
+        cluster.start_all().await;
+    }
+}

@@ -5,13 +5,14 @@ use super::requests::ReadLevel;
 use super::runtime::Runtime;
 use super::service::{Service, ServiceHost, read_failed};
 use crate::consensus::driver::Input;
+use crate::consensus::shared_state::Published;
 use crate::serving::refusal::Refusal;
 use futures_channel::oneshot;
-use protocol::internal::operations::{LogEntry, LogPart, LogPlace, LogRequest, Times, TimesRequest};
+use protocol::internal::operations::{ClockDoubt, LogEntry, LogPart, LogPlace, LogRequest, Times, TimesRequest};
 use protocol::proto::client::ErrorCode;
 use raft::{Entry, LogIndex, LogPosition, LogRange, Term};
 use std::time::Duration;
-use storage::internal::FORMAT_WITH_TIMES;
+use storage::internal::{Doubt, FORMAT_WITH_TIMES};
 use storage::state::{Engine, ReadError, StateReader};
 use storage::wal::{LogError, LogReader};
 use xxhash_rust::xxh3::xxh3_64;
@@ -20,8 +21,8 @@ use xxhash_rust::xxh3::xxh3_64;
 pub const REVISIONS_MAX: usize = 1000;
 /// A part of the log has about this size.
 const PART_BYTES: usize = 2 << 20;
-/// A sender's clock may differ by this much, which includes the time that its request has taken.
-const SENDER_TOLERANCE_MS: u64 = 10_000;
+/// A sender's clock may differ by this much. The sender knows whether the delay of its request explains more than that.
+const SENDER_TOLERANCE_MS: u64 = 1_000;
 /// The number and the length of the pauses in which a request waits for one commit, or for one write.
 const SHORT_WAIT: (u32, Duration) = (40, Duration::from_millis(25));
 
@@ -81,7 +82,7 @@ pub async fn log_part<H: ServiceHost + Runtime>(
     let (sender, lead_ms) = oneshot::channel();
     host.submit(Input::ClockLead(Box::new(|it| sender.send(it).unwrap_or(()))));
     let now_ms = now_ms.saturating_sub(lead_ms.await.map_err(|_| Refusal::Stopping)?);
-    let applied = host.state().published().applied;
+    let Published { applied, revision, .. } = host.state().published();
     let after = request.after.unwrap_or(LogPlace { index: applied.index.0, term: applied.term.0, hash: None });
     let (index, (sender, term)) = (LogIndex(after.index), oneshot::channel());
     host.submit(Input::KeepLog { backup: request.backup, index, waiter: Box::new(|it| sender.send(it).unwrap_or(())) });
@@ -105,7 +106,13 @@ pub async fn log_part<H: ServiceHost + Runtime>(
             end: Some(end),
             complete_at_ms: (end.index == last.0).then_some(now_ms),
             latest_ms: timeline.latest(),
-            revision: reader.revision(),
+            revision,
+            doubt: timeline.doubt().map(|Doubt { first_index, last_index, by_ms, includes_confirmed }| ClockDoubt {
+                first_index,
+                last_index,
+                by_ms,
+                includes_confirmed,
+            }),
             ..LogPart::default()
         })
     })

@@ -11,12 +11,13 @@ use backup::ReadError;
 use backup::internal::{Lineage, SEALED_BYTES_MAX, seal, unseal};
 use bytes::Bytes;
 use prost::Message;
-use protocol::internal::operations::{LogEntries, LogPlace};
+use protocol::internal::operations::{ClockDoubt, LogEntries, LogPlace};
 use raft::{Entry, LogIndex};
 use serde::{Deserialize, Serialize};
 use std::io::Read;
 use std::ops::RangeInclusive;
 use std::path::Path;
+use storage::internal::Doubt;
 
 /// Heads have a constant length, because a head may be replaced after a reader has asked S3 for its length.
 const HEAD_BYTES: usize = 640;
@@ -48,9 +49,27 @@ pub(in crate::commands) struct Head {
     /// The last entry when those clocks have last disagreed.
     #[serde(default)]
     pub(super) skew_index: u64,
+    /// The revision at `through_ms`. It is less than `revision` while the chain is catching up.
+    #[serde(default)]
+    pub(super) through_revision: Option<u64>,
+    /// The fields of the [`Doubt`] that covers everything that the nodes have reported to this chain.
+    #[serde(default)]
+    pub(super) doubt: Option<(u64, u64, u64, bool)>,
 }
 
 impl Head {
+    pub(super) fn doubt(&self) -> Option<Doubt> {
+        let (first_index, last_index, by_ms, includes_confirmed) = self.doubt?;
+        Some(Doubt { first_index, last_index, by_ms, includes_confirmed })
+    }
+
+    /// A node forgets a doubt when it compacts those revisions, but the backups still have them.
+    pub(super) fn add_doubt(&mut self, ClockDoubt { first_index, last_index, by_ms, includes_confirmed }: ClockDoubt) {
+        let new = Doubt { first_index, last_index, by_ms, includes_confirmed };
+        let all = self.doubt().map_or(new, |old| old.join(new));
+        self.doubt = Some((all.first_index, all.last_index, all.by_ms, all.includes_confirmed));
+    }
+
     pub(super) fn place(&self) -> LogPlace {
         LogPlace { index: self.index, term: self.term, hash: self.hash }
     }

@@ -59,7 +59,9 @@ impl FullBackup<'_> {
             let read = destination.reader(&file).and_then(|mut reader| io::copy(&mut reader, &mut stored));
             // If the file stayed, a later run would count it as a good backup.
             let read = read.inspect_err(|_| drop(destination.remove(&file)));
-            read.with_context(|| format!("cannot read {file} back to verify it; no older backup was removed"))?;
+            read.with_context(|| {
+                format!("cannot read {file} back to verify it, so it was removed; no older backup was removed")
+            })?;
             if stored.0.digest128() != hash {
                 destination.remove(&file)?;
                 return Err(Failure::new(

@@ -1,6 +1,6 @@
 //! Reads a destination into a catalog, and removes the backups that have expired.
 
-use super::catalog::{Backup, Catalog};
+use super::catalog::{Backup, Catalog, Flaw};
 use super::chain::Head;
 use super::destination::{Destination, concurrently};
 use super::names::{BackupName, Stored};
@@ -50,13 +50,13 @@ fn describe(destination: &Destination, files: Stored) -> anyhow::Result<Backup> 
             // A running backup process may have advanced the head since the listing.
             return if backup.flaw().is_some() { chain(destination, &name, head) } else { Ok(backup) };
         }
-        Some(Err(cause)) => backup.damage = Some(format!("{}: {cause}", name.head())),
+        Some(Err(cause)) => backup.damage = Some(Flaw::unreadable(&name.head(), &cause)),
         None => {}
     }
     if backup.files.has_full {
         match lineage_of_full() {
             Ok(lineage) => backup.lineage = Some(lineage),
-            Err(cause) => backup.damage = Some(format!("{}: {cause}", name.full())),
+            Err(cause) => backup.damage = Some(Flaw::unreadable(&name.full(), &cause)),
         }
     }
     Ok(backup)

@@ -1,6 +1,6 @@
 //! `raftkv catalog`: prints what a destination can restore, and verifies its files.
 
-use super::catalog::{Backup, Catalog, History, Period};
+use super::catalog::{Backup, Catalog, Flaw, History, Period};
 use super::chain::read_changes;
 use super::destination::{Destination, concurrently};
 use super::inventory;
@@ -9,14 +9,14 @@ use anyhow::anyhow;
 use backup::{ReadError, Reader};
 use indicatif::ProgressBar;
 use protocol::internal::formats::{counted, exact_date, printable};
-use replica::internal::exit::{CORRUPTION, OTHER, USAGE};
+use replica::internal::exit::{OTHER, USAGE};
 use serde_json::{Value, json};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 #[derive(clap::Args)]
 #[command(after_help = "Each cluster has its own history, and so does each restore or recovery of it.
-The command exits with code 9 if a file is missing or damaged.
+The command exits with code 9 if a file is missing, or if --verify finds a damaged file.
 
 Example:
   raftkv catalog /mnt/backups
@@ -53,14 +53,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     for history in &catalog.histories {
         if arguments.json { writeln!(out, "{}", as_json(history))? } else { write_text(&mut out, history)? }
     }
-    let strays = catalog.strays.iter().filter_map(|stray| stray.damage.clone());
-    let flaws: Vec<String> = catalog.histories.iter().flat_map(flaws).chain(strays).collect();
-    flaws.iter().for_each(|flaw| tell(&printable(flaw.as_bytes(), usize::MAX)));
-    if flaws.is_empty() {
-        return Ok(());
-    }
+    let flaws = catalog.flaws();
+    flaws.iter().for_each(|flaw| tell(&printable(flaw.cause.as_bytes(), usize::MAX)));
+    let Some(status) = flaws.iter().min_by_key(|flaw| flaw.is_inaccessible).map(Flaw::status) else { return Ok(()) };
     let count = counted(flaws.len() as u64, "incomplete backup");
-    Err(Failure::new(CORRUPTION, anyhow!("found {count}; `raftkv restore` can still use the changes before a gap")))
+    Err(Failure::new(status, anyhow!("found {count}; `raftkv restore` can still use the changes before a gap")))
 }
 
 /// Reads a destination that must have a backup.
@@ -75,7 +72,7 @@ pub(in crate::commands) fn open(location: &str, with_role: bool) -> Result<(Dest
     let catalog = inventory::read(&destination).map_err(unusable)?;
     match catalog.strays.iter().rev().find_map(|stray| stray.damage.clone()) {
         _ if !catalog.histories.is_empty() => Ok((destination, catalog)),
-        Some(damage) => Err(Failure::new(CORRUPTION, anyhow!(damage))),
+        Some(flaw) => Err(Failure::new(flaw.status(), anyhow!(flaw.cause))),
         None => Err(usage(format!("{location} has no backup"))),
     }
 }
@@ -109,15 +106,11 @@ fn verify(
         (name.changes(indexes), read_changes(destination, name, indexes, identity).map(drop))
     });
     match full.into_iter().chain(changes).inspect(|_| bar.inc(1)).find_map(|(file, read)| Some((file, read.err()?))) {
-        Some((file, cause)) if cause.is_damage() => backup.damage = Some(format!("{file}: {cause}")),
+        Some((file, cause)) if cause.is_damage() => backup.damage = Some(Flaw::unreadable(&file, &cause)),
         Some((file, cause)) => return Err(inaccessible(&file, &cause)),
         None => {}
     }
     Ok(())
-}
-
-fn flaws(history: &History) -> Vec<String> {
-    history.flaws().map(|(_, flaw)| flaw).collect()
 }
 
 fn write_text(out: &mut impl Write, history: &History) -> io::Result<()> {
@@ -149,6 +142,6 @@ fn as_json(history: &History) -> Value {
         "parent": history.lineage.parent.filter(|parent| *parent != 0).map(|parent| format!("{parent:016x}")),
         "periods": history.periods().into_iter().map(period).collect::<Value>(),
         "backups": history.backups.iter().map(|backup| backup.files.name.stem()).collect::<Value>(),
-        "problems": flaws(history),
+        "problems": history.flaws().map(|flaw| flaw.cause).collect::<Value>(),
     })
 }

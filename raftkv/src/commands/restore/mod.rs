@@ -259,7 +259,9 @@ fn prepare(
     let other_roots = access.users().map(|(user, _)| user).filter(is_other_root).map(str::to_owned).collect();
     let was_audited = AuditSettings::of(machine.membership()).is_some_and(|audit| audit.is_on());
     let mut start = start.after(machine.applied(), cluster, members_after(machine.membership())?);
-    start.margin += known_revision.saturating_sub(machine.revision());
+    let lost_revisions = known_revision.saturating_sub(machine.revision());
+    // The new cluster begins at the end of the margin, so that revision must be new too.
+    start.margin = lost_revisions + start.margin.max(u64::from(lost_revisions > 0));
     let reader = machine.reader();
     let revision = machine.start_anew(&start).map_err(unusable)?;
     reader.drop_compacted().map_err(unusable)?;

@@ -28,7 +28,9 @@ pub(super) struct PointInTime {
     /// At least one, best first.
     candidates: Vec<Backup>,
     stop: Stop,
-    /// What the same history can restore.
+    /// All backups of the same history, even if the operator has named one of them.
+    history: History,
+    /// What the operator can choose instead.
     periods: Vec<Period>,
     /// The highest revision that the destination has of this cluster.
     pub(super) known_revision: u64,
@@ -78,9 +80,15 @@ impl PointInTime {
                 if catalog.histories.len() > 1 { " in this history; `raftkv catalog` lists the others" } else { "" };
             return Err(Failure::new(OTHER, anyhow!("no backup is as old as {cause}{others}")));
         }
+        if let Some(later) = history.setback_after(&candidates[0]).filter(|_| stop == Stop::End) {
+            return Err(setback(later, &candidates[0], &zone));
+        }
         let known_revision = whole.known_revision(history.cluster(), history.lineage);
         let identity = selection.identity.clone();
-        Ok(PointInTime { destination, candidates, stop, periods: history.periods(), known_revision, identity, zone })
+        let periods = history.periods();
+        let has_best = |it: &&History| it.backups.iter().any(|backup| backup.files.name == candidates[0].files.name);
+        let history = whole.histories.iter().find(has_best).unwrap_or(history).clone();
+        Ok(PointInTime { destination, candidates, stop, history, periods, known_revision, identity, zone })
     }
 
     /// Identifies the point, so that a repeated command can be recognized.
@@ -135,7 +143,7 @@ impl PointInTime {
         let engine = RocksEngine::open(folder, &RocksOptions::SMALL).map_err(StateError::from);
         let mut machine = engine.and_then(StateMachine::open_existing).context("cannot open the full backup")?;
         bar.set_style(ProgressStyle::with_template("{wide_bar} {pos} of {len} files")?);
-        let replayed = backup.replay(&mut machine, self.stop, |files| {
+        let replayed = backup.replay(&self.history, &mut machine, self.stop, |files| {
             bar.set_length(files.len() as u64);
             bar.set_position(0);
             concurrently(files, |it| read_changes(&self.destination, &backup.files.name, it, self.identity.as_deref()))
@@ -165,7 +173,12 @@ impl PointInTime {
         let (status, cause) = match obstacle {
             Obstacle::Unreadable(name, cause) if !cause.is_damage() => return inaccessible(&name, &cause),
             Obstacle::Unreadable(name, cause) => (CORRUPTION, format!("{name}: {cause}")),
-            Obstacle::Flaw(flaw) => (CORRUPTION, flaw),
+            Obstacle::Flaw(flaw) => (flaw.status(), flaw.cause),
+            Obstacle::Overtaken(revision) => {
+                let cause = format!("the changes of {} end before a later full backup", backup.files.name.full());
+                let next = format!("the same command with --rev {revision}");
+                return Failure::new(UNSAFE, anyhow!("{cause}; nothing was restored\n  try: {next}"));
+            }
             Obstacle::TooShort => {
                 let later = self.periods.iter().find(|period| *period.times_ms.start() > backup.last_ms());
                 let later = later
@@ -177,6 +190,7 @@ impl PointInTime {
             }
             Obstacle::Inexact(
                 error @ (ReplayError::TooNew(revision)
+                | ReplayError::MaybeTooNew(revision)
                 | ReplayError::Uncertain(revision, _)
                 | ReplayError::Indivisible(revision)
                 | ReplayError::Migrating(revision)),
@@ -209,7 +223,10 @@ impl PointInTime {
                 by_time(time_ms)
             }
             (Some((_, revision)), _) => by_revision(revision),
-            // The catalog may not know that this backup is damaged.
+            (None, Some(earlier)) if earlier.is_continuous && backup.flaw().is_some() => {
+                by_time(*earlier.times_ms.end())
+            }
+            // The catalog does not know that this backup is damaged, so it is part of that period.
             (None, Some(earlier)) if earlier.is_continuous => by_time((first_ms - 1).min(*earlier.times_ms.end())),
             (None, Some(earlier)) => by_revision(*earlier.revisions.end()),
             (None, None) => "no earlier time can be restored either".to_owned(),
@@ -257,20 +274,29 @@ fn choose_history<'c>(
             all.iter().map(line).collect::<String>()
         )));
     };
-    for stray in catalog.strays_after(history).filter(|_| stop == Stop::End) {
-        // A backup process that dies during an upload may leave a few entries without a full backup.
-        let is_far_ahead = stray.last_revision() > *history.revisions().end();
-        let Some(flaw) = stray.damage.clone().or(stray.flaw().filter(|_| is_far_ahead)) else {
-            tell(&format!("warning: later changes cannot be restored, because {} is missing", stray.files.name.full()));
-            continue;
-        };
+    if let Some(flaw) = catalog.losses_after(history, name.is_none()).next().filter(|_| stop == Stop::End) {
         let next = format!("the same command with --rev {}, for the backup before it", history.revisions().end());
-        return Err(Failure::new(CORRUPTION, anyhow!("{flaw}; nothing was restored\n  try: {next}")));
+        return Err(Failure::new(flaw.status(), anyhow!("{}; nothing was restored\n  try: {next}", flaw.cause)));
     }
     if all.len() > 1 {
         tell(&format!("Using history {}.", title(history)));
     }
     Ok(history)
+}
+
+fn setback(later: &Backup, best: &Backup, zone: &Zone) -> Failure {
+    let [later_name, best_name] = [later, best].map(|backup| backup.files.name.full());
+    let cause = format!(
+        "{later_name} is newer than {best_name}, but has lower revisions, so the cluster was put back from a copy, \
+         or a clock was wrong"
+    );
+    let for_later =
+        if later.is_chain() { format!("--at {}", zone.show_exactly(later.last_ms())) } else { "its path".to_owned() };
+    let next = format!(
+        "the same command with {for_later} for the newer backup, or --rev {} for the other",
+        best.last_revision()
+    );
+    Failure::new(UNSAFE, anyhow!("{cause}; nothing was restored\n  try: {next}"))
 }
 
 fn usage(cause: String) -> Failure {

@@ -5,8 +5,10 @@ use crate::payload::BatchDecoder;
 use crate::state::engine::{Engine, Snapshot, Table};
 use crate::state::error::ReadError;
 use crate::state::tables::meta;
-use crate::state::tables::times::{Date, MARKS, Mark, Marks, PERIODS, Period, Periods, RESOLUTION_MS, Reconciled};
-use raft::{Entry, EntryKind};
+use crate::state::tables::times::{
+    Date, Doubt, MARKS, Mark, Marks, PERIODS, Period, Periods, RESOLUTION_MS, Reconciled,
+};
+use raft::{Entry, EntryKind, LogIndex};
 
 /// The times of the readable revisions, as of one moment. All times are milliseconds since 1970.
 ///
@@ -69,8 +71,8 @@ impl<E: Engine> StateReader<E> {
         let compacted = meta::decode_u64(meta::COMPACTED, &row(meta::COMPACTED)?.unwrap_or_default())?;
         let time_ms = row(meta::TIME)?.map_or(Ok(0), |row| meta::decode_time(&row))?;
         let mut periods = Periods::decode(row(PERIODS)?)?;
-        periods.dispute(by_ms);
-        let periods = periods.reconciled();
+        periods.dispute_through(LogIndex(u64::MAX), by_ms);
+        let periods = periods.reconciled(&[]);
         let mut marks = Marks::decode(row(MARKS)?)?;
         marks.first = marks.first.max(periods.first().map_or(0, |first| first.period.first_mark));
         let migrated = if restrictions.is_migrating() { newest } else { restrictions.migrated_through().min(newest) };
@@ -147,6 +149,12 @@ impl<S: Snapshot> Timeline<S> {
     #[must_use]
     pub fn offset_ms(&self) -> Option<i64> {
         self.periods.last()?.period.offset_ms
+    }
+
+    /// Summarizes the periods whose offsets are in doubt, if there are any.
+    #[must_use]
+    pub fn doubt(&self) -> Option<Doubt> {
+        self.periods.iter().filter_map(Reconciled::doubt).reduce(Doubt::join)
     }
 
     fn oldest_revision(&self) -> Result<Option<u64>, ReadError> {

@@ -8,7 +8,7 @@ use crate::state::engine::{Engine, Table};
 use crate::state::error::StateError;
 use crate::state::machine::StateMachine;
 use crate::state::tables::thresholds::Thresholds;
-use crate::state::tables::times::{Date, PERIODS, Periods, Reconciled};
+use crate::state::tables::times::{Date, Doubt, PERIODS, Periods, Reconciled};
 use raft::{Entry, EntryKind, LogIndex, LogPosition};
 use std::sync::Arc;
 
@@ -34,6 +34,9 @@ pub enum ReplayError {
     /// The state was already past the time.
     #[error("the full backup at revision {0} may contain writes from after that time")]
     TooNew(u64),
+    /// A wrong clock has dated the state, which may therefore be past the time.
+    #[error("that time is uncertain, because clocks have disagreed: the cluster was at revision {0} or before it")]
+    MaybeTooNew(u64),
     /// A wrong clock has dated the revisions in this range.
     #[error("that time is uncertain, because clocks have disagreed: the cluster was between revisions {0} and {1}")]
     Uncertain(u64, u64),
@@ -52,6 +55,7 @@ pub enum ReplayError {
 #[derive(Debug, Clone)]
 pub struct Calendar {
     periods: Periods,
+    later_doubts: Vec<Doubt>,
     last: LogPosition,
     time_ms: u64,
 }
@@ -60,7 +64,7 @@ impl Calendar {
     /// Begins with the periods of a state.
     pub fn of<E: Engine>(machine: &StateMachine<E>) -> Result<Calendar, StateError> {
         let periods = Periods::decode(machine.reader().engine().load(Table::Meta, PERIODS)?)?;
-        Ok(Calendar { periods, last: machine.applied(), time_ms: machine.time_ms() })
+        Ok(Calendar { periods, later_doubts: Vec::new(), last: machine.applied(), time_ms: machine.time_ms() })
     }
 
     /// Reads the next entry. It ignores an entry that it has already seen.
@@ -89,10 +93,15 @@ impl Calendar {
         self.periods.dispute_through(index, by_ms);
     }
 
+    /// Records what a node has found out about the periods, perhaps from entries that this calendar never reads.
+    pub fn doubt(&mut self, doubt: Doubt) {
+        self.later_doubts.push(doubt);
+    }
+
     /// Returns a time before which no further entry can have been written, if the entries have times.
     #[must_use]
     pub fn reached_ms(self) -> Option<u64> {
-        Some(self.periods.reconciled().last()?.date(self.time_ms).earliest_ms)
+        Some(self.periods.reconciled(&self.later_doubts).last()?.date(self.time_ms).earliest_ms)
     }
 }
 
@@ -139,13 +148,24 @@ impl<'m, E: Engine> Replay<'m, E> {
             certain: Visible::of(machine),
             machine,
             stop,
-            periods: calendar.periods.reconciled(),
+            periods: calendar.periods.reconciled(&calendar.later_doubts),
             is_complete,
         };
-        if replay.reached().latest_ms > replay.time_max() {
-            return Err(ReplayError::TooNew(replay.machine.revision()));
+        let reached = replay.reached();
+        let revision = replay.machine.revision();
+        if reached.latest_ms <= replay.time_max() {
+            Ok(replay)
+        } else if replay.doubt_ms() > 0 && reached.earliest_ms <= replay.time_max() {
+            Err(ReplayError::MaybeTooNew(revision))
+        } else {
+            Err(ReplayError::TooNew(revision))
         }
-        Ok(replay)
+    }
+
+    /// Returns by how much the clock that has dated the last applied entry may have been wrong.
+    #[must_use]
+    pub fn doubt_ms(&self) -> u64 {
+        self.period_of(self.machine.applied().index).map_or(0, |period| period.doubt_ms)
     }
 
     /// Whether no further entry is needed.
@@ -216,9 +236,13 @@ impl<'m, E: Engine> Replay<'m, E> {
         self.date(self.machine.applied().index, self.machine.time_ms())
     }
 
+    fn period_of(&self, index: LogIndex) -> Option<&Reconciled> {
+        self.periods[..self.periods.partition_point(|it| it.period.first_index <= index)].last()
+    }
+
     fn date(&self, index: LogIndex, time_ms: u64) -> Date {
-        match self.periods.partition_point(|it| it.period.first_index <= index).checked_sub(1) {
-            Some(period) => self.periods[period].date(time_ms),
+        match self.period_of(index) {
+            Some(period) => period.date(time_ms),
             None => Date {
                 earliest_ms: 0,
                 latest_ms: self.periods.first().map_or(u64::MAX, |it| it.date(time_ms).latest_ms),

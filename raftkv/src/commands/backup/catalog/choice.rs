@@ -1,6 +1,6 @@
 //! Chooses the history and the backups for a restore.
 
-use super::{Backup, Catalog, History};
+use super::{Backup, Catalog, Flaw, History};
 use std::cmp::Reverse;
 use storage::internal::Stop;
 
@@ -26,15 +26,24 @@ impl Catalog {
         }
     }
 
-    /// Returns the backups of an unknown history that reach further than everything in this history.
-    pub(in crate::commands) fn strays_after(&self, history: &History) -> impl Iterator<Item = &Backup> {
+    /// Returns the flaws of the backups whose history is unknown, and that may be newer than everything in this history.
+    /// A restored cluster usually has another name, so `is_any_name` includes the other cluster names.
+    pub(in crate::commands) fn losses_after(&self, history: &History, is_any_name: bool) -> impl Iterator<Item = Flaw> {
         let newest = history.backups.last().map(|backup| &backup.files.name);
+        let newest_ms = history.backups.iter().map(|backup| backup.files.name.time_ms()).max();
         let last_index = history.backups.iter().filter_map(Backup::last_index).max();
-        self.strays.iter().filter(move |it| {
-            let has_later_entries = Some(&it.files.name) > newest && it.last_index() > last_index;
-            it.files.name.cluster == history.cluster()
-                && (it.last_revision() > *history.revisions().end() || has_later_entries)
-        })
+        let is_newer = move |stray: &&Backup| {
+            let name = &stray.files.name;
+            let is_later = stray.damage.is_some() && Some(name.time_ms()) > newest_ms;
+            if name.cluster != history.cluster() {
+                return is_later && is_any_name;
+            }
+            let later_files = stray.files.changes.iter().filter(|indexes| Some(*indexes.end()) > last_index).count();
+            // A backup process that dies during an upload may have stored one file that the previous chain lacks.
+            let has_later_entries = Some(name) > newest && later_files > usize::from(stray.damage.is_none());
+            is_later || has_later_entries || name.revision > *history.revisions().end()
+        };
+        self.strays.iter().filter(is_newer).filter_map(|stray| stray.damage.clone().or(stray.flaw()))
     }
 }
 
@@ -57,6 +66,13 @@ impl History {
         begun.retain(|it| reaches(it) || Some(&it.files.name) == newest.as_ref());
         begun.sort_by_cached_key(|it| Reverse((reaches(it), it.flaw().is_none(), it.files.name.clone())));
         begun
+    }
+
+    /// Returns the latest backup that is later than `best` by the clock, but has lower revisions. A node that is put back
+    /// from a copy of its disk keeps its ID, so the backup with the highest revision may have been abandoned.
+    pub(in crate::commands) fn setback_after(&self, best: &Backup) -> Option<&Backup> {
+        let is_setback = |it: &&Backup| it.last_ms() > best.last_ms() && !it.may_follow(best);
+        self.backups.iter().filter(is_setback).max_by_key(|it| it.last_ms())
     }
 
     /// A chain gets its head last. Until then, another chain has the same changes.

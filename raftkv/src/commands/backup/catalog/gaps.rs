@@ -21,7 +21,8 @@ impl Catalog {
         // A chain without a head may still be unfinished.
         let counts = |it: &&Backup| it.head.is_some() && expired.iter().all(|old| old.files.name != it.files.name);
         let chains: Vec<&Backup> = own.flat_map(|history| &history.backups).filter(counts).collect();
-        let within = chains.iter().filter_map(|it| Some(Gap { chain: Some(it.files.name.clone()), cause: it.flaw()? }));
+        let within =
+            chains.iter().filter_map(|it| Some(Gap { chain: Some(it.files.name.clone()), cause: it.flaw()?.cause }));
         let between = |pair: &[Period]| {
             let [from, until] = [*pair[0].times_ms.end(), *pair[1].times_ms.start()].map(exact_date);
             Gap { chain: None, cause: format!("no complete backup covers {from} to {until}") }

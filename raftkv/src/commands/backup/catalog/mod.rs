@@ -12,7 +12,9 @@ mod tests;
 
 use super::chain::Head;
 use super::names::Stored;
+use backup::ReadError;
 use backup::internal::Lineage;
+use replica::internal::exit::{CORRUPTION, ExitStatus, OTHER};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
@@ -28,7 +30,7 @@ pub(in crate::commands) struct Catalog {
 }
 
 /// The backups of one cluster, from its creation or restore on.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(in crate::commands) struct History {
     /// What `--history` takes.
     pub(in crate::commands) name: String,
@@ -43,8 +45,16 @@ pub(in crate::commands) struct Backup {
     pub(in crate::commands) files: Stored,
     pub(in crate::commands) head: Option<Head>,
     pub(in crate::commands) lineage: Option<Lineage>,
-    /// Describes a file that exists, but cannot be read.
-    pub(in crate::commands) damage: Option<String>,
+    /// A file that exists, but cannot be read.
+    pub(in crate::commands) damage: Option<Flaw>,
+}
+
+/// A file that keeps a backup from being restored.
+#[derive(Debug, Clone)]
+pub(in crate::commands) struct Flaw {
+    pub(in crate::commands) cause: String,
+    /// The file may be intact, because the destination has not delivered it.
+    pub(in crate::commands) is_inaccessible: bool,
 }
 
 /// Times and revisions that can all be restored.
@@ -83,6 +93,16 @@ impl Catalog {
         self.histories.iter().flat_map(|history| &history.backups).chain(&self.strays)
     }
 
+    /// Returns the flaws of all backups, except for the remains of failed attempts.
+    pub(in crate::commands) fn flaws(&self) -> Vec<Flaw> {
+        let lost = self.histories.iter().filter(|it| self.is_newest(it)).flat_map(|it| self.losses_after(it, false));
+        let of_strays = self.strays.iter().filter_map(|stray| stray.damage.clone()).chain(lost);
+        let mut all: Vec<Flaw> = self.histories.iter().flat_map(History::flaws).chain(of_strays).collect();
+        all.sort_by(|one, other| one.cause.cmp(&other.cause));
+        all.dedup_by(|one, other| one.cause == other.cause);
+        all
+    }
+
     /// Returns the highest revision of any backup with this cluster name or this origin.
     pub(in crate::commands) fn known_revision(&self, cluster: &str, lineage: Lineage) -> u64 {
         let is_related = |backup: &&Backup| {
@@ -91,16 +111,19 @@ impl Catalog {
         self.backups().filter(is_related).map(Backup::last_revision).max().unwrap_or(0)
     }
 
-    /// Returns the newest chain that this cluster may have written. A chain of version 0.2 only has to begin before the
-    /// upgrade.
+    /// Returns the newest chain that this cluster may have written.
     pub(in crate::commands) fn newest_chain(&self, cluster: &str, lineage: Lineage) -> Option<&Backup> {
         let is_own = |backup: &&Backup| {
             backup.files.name.cluster == cluster
-                && backup.head.is_some_and(|head| {
-                    lineage.continues(&head.lineage, head.revision.min(backup.files.name.revision + 1))
-                })
+                && backup.head.is_some_and(|head| backup.may_lead_to(&head.lineage, &lineage))
         };
         self.backups().filter(is_own).max_by_key(|backup| (backup.first_ms(), &backup.files.name))
+    }
+
+    /// Whether no history with the same cluster name has a higher revision.
+    fn is_newest(&self, history: &History) -> bool {
+        let mut namesakes = self.histories.iter().filter(|it| it.cluster() == history.cluster());
+        namesakes.all(|it| it.revisions().end() <= history.revisions().end())
     }
 
     /// Without an ID, only a revision that goes back reveals another history.
@@ -153,17 +176,17 @@ impl History {
         periods_of(&self.backups)
     }
 
-    /// Returns the incomplete backups with their flaws, except for the remains of a failed attempt.
-    pub(in crate::commands) fn flaws(&self) -> impl Iterator<Item = (&Backup, String)> {
-        self.backups.iter().filter(|it| !self.is_abandoned_attempt(it)).filter_map(|it| Some((it, it.flaw()?)))
+    /// Returns the flaws of the incomplete backups, except for the remains of a failed attempt.
+    pub(in crate::commands) fn flaws(&self) -> impl Iterator<Item = Flaw> {
+        self.backups.iter().filter(|it| !self.is_abandoned_attempt(it)).filter_map(Backup::flaw)
     }
 
-    /// A backup process of version 0.2 extends its chain past the upgrade, and never records the ID.
+    /// Whether a backup without an ID can be from before this history got its ID.
     fn continues(&self, earlier: &Backup, lineage: &Lineage) -> bool {
-        let spans_upgrade = self.lineage.identified_at > earlier.files.name.revision
-            && self.backups.iter().all(|it| it.may_follow(earlier));
-        self.lineage
-            .continues(lineage, if spans_upgrade { earlier.files.name.revision } else { earlier.last_revision() })
+        earlier.may_lead_to(lineage, &self.lineage)
+            && self.backups.iter().all(|it| earlier.first_ms() <= it.last_ms())
+            && (earlier.last_revision() <= self.lineage.identified_at
+                || self.backups.iter().all(|it| it.may_follow(earlier)))
     }
 
     /// The first and the last time of any backup, which may have gaps between them.
@@ -198,16 +221,16 @@ impl Backup {
         self.head.map_or(self.files.name.revision, |head| head.revision)
     }
 
-    /// Describes the first file that is missing or unreadable.
-    pub(in crate::commands) fn flaw(&self) -> Option<String> {
+    /// Returns the first file that is missing or unreadable.
+    pub(in crate::commands) fn flaw(&self) -> Option<Flaw> {
         self.flaw_after(self.head.map_or(u64::MAX, |head| head.start))
     }
 
     /// Like [`flaw`](Backup::flaw), if the entries up to this index are not needed.
-    fn flaw_after(&self, index: u64) -> Option<String> {
+    fn flaw_after(&self, index: u64) -> Option<Flaw> {
         let Stored { name, changes, has_full, .. } = &self.files;
         if !has_full {
-            return Some(format!("{} is missing", name.full()));
+            return Some(Flaw::missing(&name.full(), ""));
         }
         let reached = self.changes_after(index).last().map_or(index, |indexes| *indexes.end());
         let next = changes.iter().map(|indexes| *indexes.start()).find(|first| *first > reached);
@@ -217,15 +240,10 @@ impl Backup {
             // The first file also has some entries of the full backup.
             let previous = changes.iter().map(|indexes| *indexes.end()).filter(|end| *end <= reached).max();
             let first = previous.or(self.head.map(|head| head.start)).unwrap_or(reached) + 1;
-            return Some(format!(
-                "{} is missing, or several files with these entries are",
-                name.changes(&(first..=last))
-            ));
+            return Some(Flaw::missing(&name.changes(&(first..=last)), ", or several files with these entries are"));
         }
         let lacks_head = self.is_chain() && self.head.is_none();
-        self.damage
-            .clone()
-            .or(lacks_head.then(|| format!("{} is missing, so later changes may be missing too", name.head())))
+        self.damage.clone().or(lacks_head.then(|| Flaw::missing(&name.head(), ", so later changes may be missing too")))
     }
 
     /// Returns the files that continue the log after an index, up to the first gap. Files overlap if a backup process
@@ -248,6 +266,13 @@ impl Backup {
         self.files.changes.iter().map(|indexes| *indexes.end()).chain(self.head.map(|head| head.index)).max()
     }
 
+    /// Whether this backup, which has the lineage `own`, can belong to the history `later`. A backup process of version
+    /// 0.2 extends its chain past the upgrade without recording the ID, so only the start of a chain has to precede
+    /// the ID. But a cluster that had its ID before its first write was never upgraded.
+    fn may_lead_to(&self, own: &Lineage, later: &Lineage) -> bool {
+        later.continues(own, if later.identified_at > 1 { self.files.name.revision } else { self.last_revision() })
+    }
+
     fn may_follow(&self, earlier: &Backup) -> bool {
         let delay_ms = if self.head.is_some() && earlier.head.is_some() { 0 } else { NAMING_DELAY_MS };
         let revision = self.files.name.revision;
@@ -257,10 +282,26 @@ impl Backup {
     }
 }
 
+impl Flaw {
+    pub(in crate::commands) fn unreadable(file: &str, cause: &ReadError) -> Flaw {
+        Flaw { cause: format!("{file}: {cause}"), is_inaccessible: !cause.is_damage() }
+    }
+
+    fn missing(file: &str, detail: &str) -> Flaw {
+        Flaw { cause: format!("{file} is missing{detail}"), is_inaccessible: false }
+    }
+
+    /// The exit code of a command that fails because of this file.
+    pub(in crate::commands) fn status(&self) -> ExitStatus {
+        if self.is_inaccessible { OTHER } else { CORRUPTION }
+    }
+}
+
 fn periods_of<'b>(backups: impl IntoIterator<Item = &'b Backup>) -> Vec<Period> {
     let of_backup = |backup: &Backup| Period {
         times_ms: backup.first_ms()..=backup.last_ms(),
-        revisions: backup.files.name.revision..=backup.last_revision(),
+        revisions: backup.files.name.revision
+            ..=backup.head.and_then(|head| head.through_revision).unwrap_or(backup.last_revision()),
         is_continuous: backup.is_chain(),
     };
     let mut periods: Vec<Period> =

@@ -1,6 +1,6 @@
 //! Applies the changes of one chain to its full backup. A replay never continues behind a file that it cannot read.
 
-use super::Backup;
+use super::{Backup, Flaw, History};
 use backup::ReadError;
 use raft::{Entry, LogIndex};
 use std::ops::RangeInclusive;
@@ -11,9 +11,11 @@ use storage::state::{Engine, StateMachine};
 #[derive(Debug)]
 pub(in crate::commands) enum Obstacle {
     Unreadable(String, ReadError),
-    Flaw(String),
+    Flaw(Flaw),
     /// The backup is intact, but ends before the stop.
     TooShort,
+    /// The chain was still catching up, and ends before the full backup with this revision.
+    Overtaken(u64),
     Inexact(ReplayError),
 }
 
@@ -25,9 +27,10 @@ pub(in crate::commands) struct Replayed {
 }
 
 impl Backup {
-    /// `read` returns the entries of these files, in order.
+    /// `read` returns the entries of these files, in order. The later backups of `history` may know more about its clocks.
     pub(in crate::commands) fn replay<E: Engine, Files: Iterator<Item = Result<Vec<Entry>, ReadError>>>(
         &self,
+        history: &History,
         machine: &mut StateMachine<E>,
         stop: Stop,
         read: impl Fn(Vec<RangeInclusive<u64>>) -> Files,
@@ -53,6 +56,8 @@ impl Backup {
             }
             let head = self.head.unwrap_or_default();
             calendar.dispute_through(LogIndex(head.skew_index), head.skew_ms);
+            let heads = history.backups.iter().filter(|it| it.files.name >= self.files.name).filter_map(|it| it.head);
+            heads.filter_map(|head| head.doubt()).for_each(|doubt| calendar.doubt(doubt));
         }
         let mut replay = Replay::begin(machine, stop, calendar)?;
         let mut obstacle = None;
@@ -72,11 +77,23 @@ impl Backup {
         let reached_ms = so_far.reached_ms().unwrap_or(self.first_ms());
         let through_ms = self.last_ms();
         let obstacle = obstacle.or_else(|| self.flaw_after(first).map(Obstacle::Flaw));
-        let (time_ms, obstacle) = match (stop, replay.finish()?, obstacle) {
+        let doubt_ms = replay.doubt_ms();
+        let is_complete = replay.finish()?;
+        let revision = machine.revision();
+        let newest_full = history.backups.iter().map(|it| it.files.name.revision).max().unwrap_or(0);
+        let newest = *history.revisions().end();
+        let (time_ms, obstacle) = match (stop, is_complete, obstacle) {
             (Stop::Time(time_ms), true, _) => (time_ms, None),
             (_, true, _) => (reached_ms, None),
             (_, false, Some(obstacle)) => (reached_ms, Some(obstacle)),
+            (Stop::End, false, None) if self.is_chain() && revision < newest_full => {
+                (through_ms, Some(Obstacle::Overtaken(newest_full)))
+            }
             (Stop::End, false, None) => (through_ms, None),
+            // The end of the chain was dated by the same doubtful clock.
+            (Stop::Time(time_ms), false, None) if time_ms.abs_diff(through_ms) < doubt_ms && revision < newest => {
+                return Err(ReplayError::Uncertain(revision, newest));
+            }
             (Stop::Time(time_ms), false, None) if time_ms <= through_ms => (time_ms, None),
             (Stop::Time(_) | Stop::Revision(_), false, None) => (through_ms, Some(Obstacle::TooShort)),
         };

@@ -141,13 +141,18 @@ impl World {
     fn extend(&mut self, process: usize) {
         let (cluster, Some((name, head))) = &mut self.processes[process] else { return };
         let cluster = &self.clusters[*cluster];
-        self.files.extend((head.index < cluster.index()).then(|| name.changes(&(head.index + 1..=cluster.index()))));
+        let is_behind = head.index + 1 < cluster.index() && self.random.random_ratio(1, 3);
+        let index = if is_behind { head.index + 1 } else { cluster.index() };
+        self.files.extend((head.index < index).then(|| name.changes(&(head.index + 1..=index))));
         if self.random.random_ratio(1, 8) {
             // The process crashes before it has stored the head.
             self.processes[process].1 = None;
             return;
         }
-        *head = Head { index: cluster.index(), revision: cluster.revision(), through_ms: self.now_ms, ..*head };
+        *head = Head { index, revision: cluster.revision(), ..*head };
+        if !is_behind {
+            *head = Head { through_ms: self.now_ms, through_revision: Some(head.revision), ..*head };
+        }
         self.files.insert(name.head());
         self.heads.insert(name.clone(), *head);
     }
@@ -159,6 +164,8 @@ impl World {
         let start = cluster.index() - self.random.random_range(0..2);
         let head = Head {
             from_ms: *cluster.written_ms.last().unwrap(),
+            through_ms: *cluster.written_ms.last().unwrap(),
+            through_revision: Some(name.revision),
             start,
             index: start,
             lineage: cluster.lineage,
@@ -211,7 +218,7 @@ impl World {
             let cluster = &self.clusters[cluster];
             let mut machine = cluster.snapshot(index);
             let replayed =
-                backup.replay(&mut machine, stop, |files| files.into_iter().map(|it| Ok(cluster.entries(it))));
+                backup.replay(history, &mut machine, stop, |files| files.into_iter().map(|it| Ok(cluster.entries(it))));
             let value = machine.reader().get(b"key", None).unwrap()?.value;
             replayed.ok()?.obstacle.is_none().then(|| String::from_utf8(value.to_vec()).unwrap())
         })
@@ -234,9 +241,10 @@ impl World {
                 assert_eq!(self.restore(history, Stop::Revision(revision)), Some(cluster.value(revision)));
             }
             if let Some(latest) = self.restore(history, Stop::End) {
-                assert!(
-                    (*history.revisions().end()..=cluster.revision()).any(|revision| latest == cluster.value(revision))
-                );
+                let reached =
+                    |it: &Backup| it.head.and_then(|it| it.through_revision).unwrap_or(it.files.name.revision);
+                let least = history.backups.iter().map(reached).max().unwrap();
+                assert!((least..=cluster.revision()).any(|revision| latest == cluster.value(revision)), "{history:?}");
             }
         }
         if let Some(chosen) = catalog.history_for(Stop::End) {
@@ -298,6 +306,50 @@ fn backups_without_an_id_belong_to_the_upgraded_cluster_but_not_to_a_namesake() 
 }
 
 #[test]
+fn a_backup_without_an_id_cannot_follow_a_backup_with_that_id() {
+    let upgraded = Lineage { id: 7, identified_at: 20, parent: None, root: 7 };
+    let catalog = hourly(&[(20, upgraded), (2, Lineage::default()), (30, upgraded)]);
+    assert_eq!(catalog.histories.len(), 2);
+}
+
+#[test]
+fn a_chain_of_an_older_version_may_span_the_upgrade_of_a_quiet_cluster() {
+    let upgraded = Lineage { id: 7, identified_at: 3, parent: None, root: 7 };
+    let catalog = Catalog::of(vec![chain(0, 3..=4, Lineage::default()), chain(1, 4..=5, upgraded)]);
+    assert_eq!(catalog.histories.len(), 1);
+}
+
+#[test]
+fn a_later_chain_with_lower_revisions_is_a_setback() {
+    let lineage = Lineage { id: 7, identified_at: 1, parent: None, root: 7 };
+    for (revisions, is_setback) in [(3..=4, true), (22..=30, false)] {
+        let catalog = Catalog::of(vec![chain(0, 2..=22, lineage), chain(2, revisions, lineage)]);
+        let history = &catalog.histories[0];
+        assert_eq!(history.setback_after(history.candidates(Stop::End)[0]).is_some(), is_setback);
+    }
+}
+
+#[test]
+fn changes_without_a_full_backup_are_a_loss_unless_a_crash_explains_them() {
+    for (changes, is_loss) in [(vec![1..=1], false), (vec![1..=1, 2..=2], true)] {
+        let files = Stored { name: name(START_MS + 3_600_000, 2), has_full: false, has_head: false, changes };
+        let stray = Backup { files, head: None, lineage: None, damage: None };
+        let catalog = Catalog::of(vec![chain(0, 1..=2, Lineage::default()), stray]);
+        assert_eq!(catalog.losses_after(&catalog.histories[0], true).count(), usize::from(is_loss));
+        assert_eq!(catalog.flaws().len(), usize::from(is_loss));
+    }
+}
+
+/// Returns a chain that covers one hour.
+fn chain(hour: u64, revisions: RangeInclusive<u64>, lineage: Lineage) -> Backup {
+    let from_ms = START_MS + hour * 3_600_000;
+    let head =
+        Head { from_ms, through_ms: from_ms + 3_600_000, revision: *revisions.end(), lineage, ..Head::default() };
+    let files = Stored { name: name(from_ms, *revisions.start()), has_full: true, has_head: true, changes: Vec::new() };
+    Backup { files, head: Some(head), lineage: Some(lineage), damage: None }
+}
+
+#[test]
 fn a_revision_that_goes_back_reveals_a_second_restore_by_an_older_version() {
     let catalog = hourly(&[10, 1020, 1005].map(|revision| (revision, Lineage::default())));
     assert_eq!(catalog.histories.len(), 2);
@@ -307,16 +359,10 @@ fn a_revision_that_goes_back_reveals_a_second_restore_by_an_older_version() {
 #[test]
 fn a_lost_file_or_chain_is_a_gap_unless_it_has_expired() {
     let name = |hour: u64| name(START_MS + hour * 3_600_000, hour + 1);
-    let chain = |&(hour, has_full): &(u64, bool)| Backup {
-        files: Stored { name: name(hour), has_full, has_head: true, changes: Vec::new() },
-        head: Some(Head {
-            from_ms: name(hour).time_ms(),
-            through_ms: name(hour + 1).time_ms(),
-            revision: hour + 2,
-            ..Head::default()
-        }),
-        lineage: Some(Lineage::default()),
-        damage: None,
+    let chain = |&(hour, has_full): &(u64, bool)| {
+        let mut backup = chain(hour, hour + 1..=hour + 2, Lineage::default());
+        backup.files.has_full = has_full;
+        backup
     };
     let gaps = |chains: &[(u64, bool)], keep: usize| {
         let found = Catalog::of(chains.iter().map(chain).collect()).gaps(&name(2), keep.try_into().ok());

@@ -234,7 +234,8 @@ impl Follower {
         if let Some(chain) = catalog.newest_chain(&end.cluster, Lineage::parse(&end.lineage)?)
             && Some(&chain.files.name) > self.broken.as_ref()
         {
-            let flaw = chain.flaw().inspect(|flaw| tell(&format!("warning: {flaw}; starting a new full backup")));
+            let flaw =
+                chain.flaw().inspect(|flaw| tell(&format!("warning: {}; starting a new full backup", flaw.cause)));
             has_gap = flaw.is_some();
             if let Some(head) =
                 chain.head.filter(|head| !has_gap && head.recipients == recipients_hash(&self.arguments))
@@ -337,8 +338,7 @@ fn store_full_backup(arguments: &Arguments, mut feed: Feed, events: &Sender<Full
             revision,
             recipients,
             lineage: Lineage::parse(&from.lineage)?,
-            skew_ms: 0,
-            skew_index: 0,
+            ..Head::default()
         };
         let chain = Box::new(ChainWriter::new(name.clone(), head, false, id));
         events.send(FullEvent::Opened(chain)).map_err(|_| anyhow!("the backup was stopped"))

@@ -78,8 +78,13 @@ impl ChainWriter {
                 return Ok(Extended::Broken("the cluster was restored or replaced".to_owned()));
             }
             let end = part.end.unwrap_or_default();
+            head.through_revision.get_or_insert(head.revision);
             head = Head { index: end.index, term: end.term, hash: end.hash, revision: part.revision, lineage, ..head };
+            if let Some(doubt) = part.doubt {
+                head.add_doubt(doubt);
+            }
             if let Some(node_ms) = part.complete_at_ms {
+                head.through_revision = Some(part.revision);
                 // One clock that is fast must not make the chain claim times that it lacks.
                 head.through_ms = node_ms.max(part.latest_ms()).min(began_ms).max(head.from_ms);
                 let skew_ms =

@@ -94,15 +94,13 @@ impl<H: Host> Driver<H> {
         let (offset_ms, is_confirmed) = (chosen.saturating_sub(reading(time_ms, now)), confirmed.is_some());
         let tolerance_ms = if chosen == own { OWN_TOLERANCE_MS } else { AGREEMENT_MS };
         let format = self.formats.in_effect;
-        let is_current = |it: Recorded| {
-            it.term == term
-                && it.format == format
-                && it.offset_ms.abs_diff(offset_ms) <= tolerance_ms
-                && (it.is_confirmed || !is_confirmed)
-        };
-        if self.wall_clocks.recorded.is_some_and(is_current) {
+        let unchanged =
+            self.wall_clocks.recorded.filter(|it| it.term == term && it.offset_ms.abs_diff(offset_ms) <= tolerance_ms);
+        if unchanged.is_some_and(|it| it.format == format && (it.is_confirmed || !is_confirmed)) {
             return self.dispute_clock(now, self.wall_clocks.disagreement(own));
         }
+        // A confirmation must not move the times that a backup has already reported, not even by a rounding error.
+        let offset_ms = unchanged.map_or(offset_ms, |it| it.offset_ms);
         // Readers notice a step backwards by themselves, but a step forwards would look like time without a leader.
         if let Some(before) =
             self.wall_clocks.recorded.filter(|it| it.term == term && !is_confirmed && chosen > it.reading)

@@ -16,6 +16,7 @@
 
 mod periods;
 
+pub use periods::Doubt;
 pub(crate) use periods::{Date, PERIODS, Period, Periods, Reconciled};
 
 use super::meta::{self, take_u64};

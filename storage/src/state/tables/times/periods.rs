@@ -59,15 +59,57 @@ impl Date {
     }
 }
 
+/// A summary of the periods whose offsets are in doubt. It tells a restore what was learned after its chain had ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(clippy::exhaustive_structs, reason = "internal")]
+pub struct Doubt {
+    /// The log index at which the first of these periods begins.
+    pub first_index: u64,
+    /// The log index at which the last of them begins.
+    pub last_index: u64,
+    /// The largest possible error of their offsets.
+    pub by_ms: u64,
+    /// Whether a confirmed offset is among them.
+    pub includes_confirmed: bool,
+}
+
+impl Doubt {
+    /// Returns a summary that covers both.
+    #[must_use]
+    pub fn join(self, other: Doubt) -> Doubt {
+        Doubt {
+            first_index: self.first_index.min(other.first_index),
+            last_index: self.last_index.max(other.last_index),
+            by_ms: self.by_ms.max(other.by_ms),
+            includes_confirmed: self.includes_confirmed || other.includes_confirmed,
+        }
+    }
+
+    fn covers(&self, period: &Period) -> bool {
+        (self.first_index..=self.last_index).contains(&period.first_index.0)
+            && (self.includes_confirmed || !period.is_confirmed)
+    }
+}
+
 /// A period with its most likely offset, and the bounds of its true offset.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reconciled {
     pub(crate) period: Period,
+    pub(crate) doubt_ms: u64,
     least_ms: i64,
     most_ms: i64,
 }
 
 impl Reconciled {
+    pub(crate) fn doubt(&self) -> Option<Doubt> {
+        (self.doubt_ms > 0).then_some(Doubt {
+            first_index: self.period.first_index.0,
+            last_index: self.period.first_index.0,
+            by_ms: self.doubt_ms,
+            includes_confirmed: self.period.is_confirmed,
+        })
+    }
+
     /// Converts a cluster time within this period. Live reads and restores both depend on this.
     pub(crate) fn date(&self, time_ms: u64) -> Date {
         Date {
@@ -141,11 +183,16 @@ impl Periods {
         self.0.drain(..begun.saturating_sub(1));
     }
 
-    /// Returns the periods with the bounds of their offsets. Neither bound ever decreases.
-    pub(crate) fn reconciled(self) -> Vec<Reconciled> {
-        let doubts = self.doubts();
+    /// Returns the periods with the bounds of their offsets. Neither bound ever decreases. `later` has the doubts
+    /// that only periods after these ones show.
+    pub(crate) fn reconciled(self, later: &[Doubt]) -> Vec<Reconciled> {
+        let mut doubts = self.doubts();
+        for (period, doubt_ms) in self.0.iter().zip(&mut doubts) {
+            *doubt_ms = later.iter().filter(|it| it.covers(period)).map(|it| it.by_ms).fold(*doubt_ms, u64::max);
+        }
         let bound = |(period, doubt_ms): (Period, u64)| Reconciled {
             period,
+            doubt_ms,
             least_ms: period.offset_ms.map_or(i64::MIN, |offset| offset.saturating_sub_unsigned(doubt_ms)),
             most_ms: period.offset_ms.map_or(i64::MAX, |offset| offset.saturating_add_unsigned(doubt_ms)),
         };
