@@ -203,3 +203,14 @@ async fn an_audited_log_of_format_5_goes_on() {
         assert!(output.as_ref().unwrap().status.success(), "{line}: {}", stderr(&output.unwrap()));
     }
 }
+
+/// Version 0.2.0 stored `red` in the full backup, and `green` and `blue` as changes.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_continuous_backup_without_an_identity_restores_to_its_end_and_to_a_time() {
+    let cluster = Cluster::provision(1);
+    unpack(&released("continuous-backup.tar.zst".to_owned()), cluster.folder.path());
+    cluster.sh("raftkv catalog backups --verify | grep 'revisions 2 to 4$'");
+    for (selection, color) in [("", "blue"), ("--at 2027-01-03T09:07:56Z", "green"), ("--rev 2", "red")] {
+        assert_eq!(cluster.restored(&format!("backups {selection}"), 1).await.sh("raftkv-cli get color"), color);
+    }
+}
