@@ -9,6 +9,8 @@ use std::time::SystemTime;
 
 /// A time such as `10m` is approximate anyway, so it tolerates this difference between the clocks.
 const RELATIVE_SKEW_MAX_MS: u64 = 10_000;
+/// A node of version 0.2 dates a revision too early by less than this.
+const OLD_ROUNDING_MS: u64 = 250;
 
 /// Returns the newest revision at a time, and prints which time and which revision that is.
 pub(crate) async fn revision_at(client: &Client, text: &str, level: Level) -> Result<u64, Failure> {
@@ -23,7 +25,12 @@ pub(crate) async fn revision_at(client: &Client, text: &str, level: Level) -> Re
     // A request that was slow looks like a wrong clock to the node.
     let waited_ms = unix_milliseconds(SystemTime::now()).saturating_sub(now_ms);
     if found.as_ref().is_ok_and(|times| (1..=2 * waited_ms).contains(&times.skew_ms)) {
-        found = client.times(TimesRequest { now_ms: None, ..request }).await;
+        found = client.times(TimesRequest { now_ms: None, ..request.clone() }).await;
+    }
+    // Version 0.2 names no candidates, and includes the writes that have closely followed the time.
+    if let Ok(Times { revision: last_candidate @ Some(_), last_candidate: None, .. }) = found {
+        let at_ms = asked_ms.map(|time_ms| time_ms.saturating_sub(OLD_ROUNDING_MS));
+        found = client.times(TimesRequest { at_ms, ..request }).await.map(|times| Times { last_candidate, ..times });
     }
     // A whole second is easier to type, and must not be before the exact time.
     let oldest = |times: &Times| Some(zone.show(times.oldest_ms?.next_multiple_of(1000)));

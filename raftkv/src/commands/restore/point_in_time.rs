@@ -42,6 +42,7 @@ impl PointInTime {
     /// `source` is a destination, or a full backup in it.
     pub(super) fn choose(source: &str, selection: &Selection) -> Result<PointInTime, Failure> {
         let zone = Zone::local().map_err(usage)?;
+        let now_ms = unix_milliseconds(SystemTime::now());
         let (folder, name) = source
             .rsplit_once('/')
             .map_or((".", source), |(folder, name)| (if folder.is_empty() { "/" } else { folder }, name));
@@ -59,11 +60,7 @@ impl PointInTime {
                 Err(usage(format!("{source} has no backup with changes, which only `raftkv backup --follow` stores")))
             }
         };
-        let stop = match selection
-            .at
-            .as_ref()
-            .map(|text| parse_moment(text, unix_milliseconds(SystemTime::now()), Some(&zone)))
-        {
+        let stop = match selection.at.as_ref().map(|text| parse_moment(text, now_ms, Some(&zone))) {
             Some(Ok(time_ms)) => Stop::Time(time_ms),
             Some(Err(cause)) => return Err(usage(format!("{cause}; {}", oldest(&mut catalog.backups())?))),
             None => selection.rev.map_or(Stop::End, Stop::Revision),
@@ -80,7 +77,7 @@ impl PointInTime {
                 if catalog.histories.len() > 1 { " in this history; `raftkv catalog` lists the others" } else { "" };
             return Err(Failure::new(OTHER, anyhow!("no backup is as old as {cause}{others}")));
         }
-        if let Some(later) = history.setback_after(&candidates[0]).filter(|_| stop == Stop::End) {
+        if let Some(later) = history.setback_after(&candidates[0], now_ms).filter(|_| stop == Stop::End) {
             return Err(setback(later, &candidates[0], &zone));
         }
         let known_revision = whole.known_revision(history.cluster(), history.lineage);

@@ -69,9 +69,11 @@ impl History {
     }
 
     /// Returns the latest backup that is later than `best` by the clock, but has lower revisions. A node that is put back
-    /// from a copy of its disk keeps its ID, so the backup with the highest revision may have been abandoned.
-    pub(in crate::commands) fn setback_after(&self, best: &Backup) -> Option<&Backup> {
-        let is_setback = |it: &&Backup| it.last_ms() > best.last_ms() && !it.may_follow(best);
+    /// from a copy of its disk keeps its ID, so the backup with the highest revision may have been abandoned. A
+    /// backup from after `now_ms` shows only that a clock was wrong.
+    pub(in crate::commands) fn setback_after(&self, best: &Backup, now_ms: u64) -> Option<&Backup> {
+        let is_setback =
+            |it: &&Backup| it.last_ms() > best.last_ms() && it.first_ms() <= now_ms && !it.may_follow(best);
         self.backups.iter().filter(is_setback).max_by_key(|it| it.last_ms())
     }
 

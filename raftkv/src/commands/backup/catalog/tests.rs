@@ -325,7 +325,9 @@ fn a_later_chain_with_lower_revisions_is_a_setback() {
     for (revisions, is_setback) in [(3..=4, true), (22..=30, false)] {
         let catalog = Catalog::of(vec![chain(0, 2..=22, lineage), chain(2, revisions, lineage)]);
         let history = &catalog.histories[0];
-        assert_eq!(history.setback_after(history.candidates(Stop::End)[0]).is_some(), is_setback);
+        let best = history.candidates(Stop::End)[0];
+        assert_eq!(history.setback_after(best, u64::MAX).is_some(), is_setback);
+        assert!(history.setback_after(best, START_MS).is_none());
     }
 }
 
