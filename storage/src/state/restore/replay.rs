@@ -35,7 +35,7 @@ pub enum ReplayError {
     #[error("the full backup at revision {0} may contain writes from after that time")]
     TooNew(u64),
     /// A wrong clock has dated the state, which may therefore be past the time.
-    #[error("that time is uncertain, because clocks have disagreed: the cluster was at revision {0} or before it")]
+    #[error("that time is uncertain, because clocks have disagreed: the full backup at revision {0} may be newer")]
     MaybeTooNew(u64),
     /// A wrong clock has dated the revisions in this range.
     #[error("that time is uncertain, because clocks have disagreed: the cluster was between revisions {0} and {1}")]
