@@ -140,12 +140,11 @@ fn a_flood_of_renewals_lets_a_light_caller_pass_and_still_precedes_an_expiry() {
 }
 
 /// Commits a long delete, the `other` command and a renewal. Returns the response that the renewal gets before
-/// anything is applied.
-fn renew_during_a_stall(other: &Command<'_>) -> Option<Outcome> {
+/// it is applied. `meanwhile` runs before the lease is read.
+fn renew_during_a_stall(other: &Command<'_>, meanwhile: impl Fn(&mut World, usize)) -> Option<Outcome> {
     let sizes = DriverSizes::default();
     let (mut world, leader) = cluster(sizes);
     let lease = LeaseStatus { id: 1, ttl_ms: 5000, ends_at_ms: u64::MAX, keys: 1, of_one_key: false };
-    world.nodes[leader].host.0.borrow_mut().lease = Some(lease);
     let _stalled = world.write(leader, "stands for the delete");
     world.nodes[leader].driver.flush(world.now);
     commit(&mut world);
@@ -160,11 +159,30 @@ fn renew_during_a_stall(other: &Command<'_>) -> Option<Outcome> {
     assert!(renewal.try_recv().is_err(), "the renewal is not committed yet");
     commit(&mut world);
     wait(&mut world);
+    meanwhile(&mut world, leader);
+    for renewals in world.nodes[leader].host.0.borrow_mut().renewals.drain(..) {
+        renewals.answer(|id, _| (id == lease.id).then_some((lease, 1)));
+    }
     renewal.try_recv().ok().map(|result| result.unwrap().outcome)
 }
 
 #[test]
 fn a_committed_renewal_is_answered_during_a_stall_unless_its_lease_may_end() {
-    assert_eq!(renew_during_a_stall(&Command::RevokeLease { id: 2 }), Some(Outcome::LeaseKeptAlive { ttl_ms: 5000 }));
-    assert_eq!(renew_during_a_stall(&Command::RevokeLease { id: 1 }), None);
+    let kept_alive = Some(Outcome::LeaseKeptAlive { ttl_ms: 5000 });
+    assert_eq!(renew_during_a_stall(&Command::RevokeLease { id: 2 }, |_, _| {}), kept_alive);
+    assert_eq!(renew_during_a_stall(&Command::RevokeLease { id: 1 }, |_, _| {}), None);
+}
+
+#[test]
+fn a_lease_that_is_read_after_the_stall_counts_only_in_the_next_stall() {
+    let other = Command::RevokeLease { id: 2 };
+    assert_eq!(renew_during_a_stall(&other, |world, leader| assert!(world.apply(leader))), None);
+    let stall_again = |world: &mut World, leader: usize| {
+        assert!(world.apply(leader));
+        for _ in 0..2 {
+            world.nodes[leader].driver.flush(world.now);
+            world.now = world.now + DriverSizes::default().stall_time;
+        }
+    };
+    assert_eq!(renew_during_a_stall(&other, stall_again), Some(Outcome::LeaseKeptAlive { ttl_ms: 5000 }));
 }

@@ -10,9 +10,9 @@ use raft::{
 };
 use raftkv_replica::internal::directory::{DirectoryMember, MemberDirectory};
 use raftkv_replica::internal::driver::{
-    ApplyEntries, ApplyJob, ChangeRefusal, ChangeReport, ChangeRequest, Driver, DriverConfig, EntryWaiters,
-    FileSettings, Host, Input, MemberEdit, PersistJob, ReadRefusal, ReadWaiter, RestoredDisk, SpaceLimits, StateFacts,
-    TransferRefusal, WriteOutcome, WriteRefusal, WriteRequest,
+    ApplyEntries, ApplyJob, ChangeRefusal, ChangeReport, ChangeRequest, Driver, DriverConfig, EarlyRenewals,
+    EntryWaiters, FileSettings, Host, Input, MemberEdit, PersistJob, ReadRefusal, ReadWaiter, RestoredDisk,
+    SpaceLimits, StateFacts, TransferRefusal, WriteOutcome, WriteRefusal, WriteRequest,
 };
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 use storage::internal::{BatchDecoder, Command, EncodedCommand, Outcome, Put, StoredSettings};
-use storage::state::{FORMAT_WITH_TRANSACTIONS, LeaseStatus, STATE_FORMAT, STATE_FORMAT_OLDEST, Tally, Work};
+use storage::state::{FORMAT_WITH_TRANSACTIONS, STATE_FORMAT, STATE_FORMAT_OLDEST, Tally, Work};
 use transport::InboundPermit;
 
 /// A driver's requests that have not been executed yet, and its latest reports.
@@ -43,8 +43,7 @@ pub(crate) struct Asked {
     pub(crate) is_repaired: bool,
     /// Set by a test that reports the steps of a snapshot itself.
     pub(crate) expects_snapshot: bool,
-    /// The only lease in the state.
-    pub(crate) lease: Option<LeaseStatus>,
+    pub(crate) renewals: Vec<EarlyRenewals>,
 }
 
 /// The reading of all wall clocks until a test sets them.
@@ -110,8 +109,8 @@ impl Host for SharedHost {
         true
     }
 
-    fn renewable_lease(&mut self, id: u64, _user: Option<&str>) -> Option<(LeaseStatus, u64)> {
-        self.0.borrow().lease.filter(|lease| lease.id == id).map(|lease| (lease, 1))
+    fn answer_renewals(&mut self, renewals: EarlyRenewals) {
+        self.0.borrow_mut().renewals.push(renewals);
     }
 
     fn repaired(&mut self) {

@@ -16,7 +16,7 @@ use raft::NodeId;
 use replica::internal::driver::Input;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use transport::PeerLinks;
 use transport::proto::client::Member;
 
@@ -123,7 +123,11 @@ impl Monitor {
     }
 
     async fn report(&self, member: &Member) -> Option<Report> {
-        if self.is_own(member) { self.health.report().await } else { self.ask(member, Kind::Report(Empty {})).await }
+        if !self.is_own(member) {
+            return self.ask(member, Kind::Report(Empty {})).await;
+        }
+        // If the driver hangs, this node must not keep showing its last verdict.
+        timeout(RESPONSE_TIMEOUT, self.health.report()).await.ok()?
     }
 
     /// Sends a request to the leader in the way in which writes are forwarded.

@@ -27,7 +27,7 @@ use raft::{
 };
 use replica::internal::data_loss::RepairMarker;
 use replica::internal::driver::{ApplyEntries, ApplyJob, Host, Input, Measurements, PersistJob, ReadWaiter};
-use replica::internal::driver::{Readiness, renewable_lease};
+use replica::internal::driver::{EarlyRenewals, Readiness, renewable_lease};
 use replica::internal::failure::NodeFailure;
 use replica::internal::linked_members::{LinkedMembers, REMOVED_LINK_GRACE};
 use replica::internal::marker::InstallIntent;
@@ -36,7 +36,6 @@ use replica::internal::shared_state::SharedState;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use storage::internal::PurgeStep;
-use storage::state::LeaseStatus;
 use tokio::sync::{mpsc, watch};
 use transport::PeerTransport;
 
@@ -133,8 +132,9 @@ impl Host for ThreadHost {
         self.commit_notifications.awaited(follower, index);
     }
 
-    fn renewable_lease(&mut self, id: u64, user: Option<&str>) -> Option<(LeaseStatus, u64)> {
-        renewable_lease(&self.shared.reader(), id, user)
+    fn answer_renewals(&mut self, renewals: EarlyRenewals) {
+        let reader = self.shared.reader();
+        self.reads.send(vec![Box::new(move |_| renewals.answer(|id, user| renewable_lease(&reader, id, user)))]);
     }
 
     fn measured(&mut self, measurements: Measurements) {

@@ -8,6 +8,7 @@ use crate::common::https::request;
 use crate::common::{Cluster, TestNode};
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
+use client::NewLease;
 use serde_json::json;
 
 /// Puts old values into the tables of every node.
@@ -48,6 +49,13 @@ async fn the_only_voter_reports_its_files_while_its_keys_can_be_saved() {
     names(&cluster, 0, "file_unusable", 0).await;
     cluster.sh("raftkv-cli export >keys; test -s keys");
     cluster.sh(&format!("cd {}; mv ../gone/*.sst state/db-*/; mv ../gone/IDENTITY .", data.display()));
+    recovers(&cluster).await;
+    for file in [data.join("IDENTITY"), cluster.nodes[0].config.tls.key.clone()] {
+        let contents = std::fs::read(&file).unwrap();
+        std::fs::write(&file, &contents[..contents.len() / 2]).unwrap();
+        cluster.until(&format!("raftkv-cli status 2>&1 | grep '{} is incomplete'", file.display())).await;
+        std::fs::write(&file, contents).unwrap();
+    }
     recovers(&cluster).await;
 
     damage_history(&cluster, &cluster.nodes[0]);
@@ -102,6 +110,26 @@ async fn a_leader_recovers_from(fault: serde_json::Value) {
 #[ignore = "needs testbed: make test-all"]
 async fn a_node_whose_reads_hang_sends_its_clients_elsewhere() {
     a_leader_recovers_from(json!({"call": "read", "path": "sst$", "hang": true})).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs testbed: make test-all"]
+async fn a_renewal_that_waits_for_the_disk_does_not_stop_the_driver() {
+    let Some(bed) = Bed::enter_with(&["-calls=read"]) else { return };
+    let mut cluster = bed.start(3).await;
+    let sick = cluster.agreed_leader().await;
+    let client = cluster.client_at(sick);
+    let lease = client.create_lease(NewLease::new(Duration::from_secs(600))).await.unwrap().id;
+    // After two flushes, the lease is only in a table.
+    for _ in 0..2 {
+        write_history(&mut cluster).await;
+    }
+    let _fault = cluster.nodes[sick].machine().disk_fault(&json!({"call": "read", "path": "sst$", "hang": true}));
+    let renewal = tokio::spawn(async move { client.keep_lease_alive(lease).await });
+    names(&cluster, sick, "unfit", sick).await;
+    let alive = request(&cluster, &cluster.nodes[sick], Request::get("/livez").body(Body::empty()).unwrap()).await;
+    assert_eq!(alive.status, StatusCode::OK);
+    renewal.abort();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -214,6 +214,8 @@ impl<H: Host> current::Host for Adapter<H> {
         unreachable!("no released input changes the marker")
     }
 
+    fn answer_renewals(&mut self, _renewals: current::EarlyRenewals) {}
+
     fn report_lost_log(&mut self, _peer: NodeId, _timestamp: u64) {}
 
     fn send_to_replica(&mut self, _to: NodeId, _message: ReplicaMessage) -> bool {

@@ -10,7 +10,7 @@ use raft::{
 };
 use replica::internal::audit::OwnKey;
 use replica::internal::data_loss::RepairMarker;
-use replica::internal::driver::{ApplyJob, Host, Measurements, PersistJob, ReadWaiter, renewable_lease};
+use replica::internal::driver::{ApplyJob, EarlyRenewals, Host, Measurements, PersistJob, ReadWaiter, renewable_lease};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
@@ -18,7 +18,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use storage::internal::PurgeStep;
-use storage::state::{LeaseStatus, StateReader};
+use storage::state::StateReader;
 
 /// One request of a driver.
 pub(crate) enum HostRequest {
@@ -35,7 +35,7 @@ pub(crate) enum HostRequest {
     Compact(LogPosition),
     Purge(PurgeStep),
     Flush,
-    /// The driver has looked up a lease. Nothing remains to be done.
+    /// The driver has asked for early responses to renewals. It is only counted.
     LeaseRead,
     Changed(Changed),
     Measured(Measurements),
@@ -198,9 +198,10 @@ impl Host for SimHost {
         self.request(HostRequest::Send(to, message, signed_vote));
     }
 
-    fn renewable_lease(&mut self, id: u64, user: Option<&str>) -> Option<(LeaseStatus, u64)> {
+    fn answer_renewals(&mut self, renewals: EarlyRenewals) {
+        let Some(reader) = self.0.reader.borrow().clone() else { return };
         self.request(HostRequest::LeaseRead);
-        renewable_lease(self.0.reader.borrow().as_ref()?, id, user)
+        self.serve(vec![Box::new(move |_| renewals.answer(|id, user| renewable_lease(&reader, id, user)))]);
     }
 
     fn repaired(&mut self) {

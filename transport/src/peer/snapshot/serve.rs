@@ -125,6 +125,8 @@ impl SnapshotSession {
             state.opening = false;
             let opened = Arc::new(opened?);
             if state.ended {
+                // The driver's thread takes this lock too, and must not wait for the disk.
+                drop(state);
                 source.release(opened.checkpoint);
                 return Err("the connection ended".to_owned());
             }

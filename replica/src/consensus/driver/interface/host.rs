@@ -2,12 +2,11 @@
 
 #[cfg(doc)]
 use crate::consensus::driver::Input;
-use crate::consensus::driver::{ApplyJob, Measurements, PersistJob, ReadWaiter};
+use crate::consensus::driver::{ApplyJob, EarlyRenewals, Measurements, PersistJob, ReadWaiter};
 use bytes::Bytes;
 use protocol::internal::replica::ReplicaMessage;
 use raft::{Changed, Instant, LogIndex, LogPosition, Membership, Message, NodeId, RepairId};
 use storage::internal::PurgeStep;
-use storage::state::LeaseStatus;
 
 /// Performs the I/O that the driver requests. Only two methods may block.
 pub trait Host {
@@ -68,11 +67,8 @@ pub trait Host {
     fn send_to_replica(&mut self, to: NodeId, message: ReplicaMessage) -> bool;
     /// Reports that a client of this follower waits until the follower knows that `index` is committed.
     fn awaited(&mut self, _follower: NodeId, _index: LogIndex) {}
-    /// Returns the result of [`renewable_lease`](crate::consensus::driver::renewable_lease) for the current
-    /// state. It reads rows that are usually in memory, and is called only while an apply job is stalled.
-    fn renewable_lease(&mut self, _id: u64, _user: Option<&str>) -> Option<(LeaseStatus, u64)> {
-        None
-    }
+    /// Calls [`EarlyRenewals::answer`] on a thread that may wait for the disk.
+    fn answer_renewals(&mut self, renewals: EarlyRenewals);
 
     /// Called about twice a second.
     fn measured(&mut self, _measurements: Measurements) {}

@@ -6,8 +6,9 @@
 //! unapplied can end the lease or take away the permission to renew it. These entries are the *hazards*.
 //! Whenever there is a doubt, the renewal waits until it is applied.
 //!
-//! The state that the leader reads may include any of the committed entries, because the apply thread keeps
-//! running. Hazards therefore count even if they follow the renewal.
+//! The state that the leader reads may include any entry of the current apply job, because the apply thread keeps
+//! running. Hazards therefore count even if they follow the renewal. Another thread does the reading, because the
+//! job may be stalled by a disk that hangs. Its result counts only if the driver has not started the next job.
 //!
 //! Invariant: either this module or the apply thread calls the waiter of a renewal, and both have the same
 //! outcome. The header of an early response has the revision of the state at that time.
@@ -16,22 +17,40 @@ use crate::consensus::driver::{Driver, Host, WriteOutcome, WriteWaiter};
 use parking_lot::Mutex;
 use raft::{Entry, EntryKind, Instant, LogIndex, LogPosition, LogRange};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use storage::internal::{BatchDecoder, BatchItem, Command, Outcome, named_leases};
 use storage::state::{AuditRecord, Engine, LeaseStatus, Right, StateReader};
 
-/// The driver's thread checks the permissions for a lease's keys only up to this total size.
+/// An early response checks the permissions for a lease's keys only up to this total size.
 const KEYS_BYTES_MAX: usize = 16 << 10;
 
-/// A renewal's position in its entry, and its waiter unless that has been called.
-type Renewal = (usize, Arc<Mutex<Option<WriteWaiter>>>);
+/// It is empty once the waiter has been called.
+type SharedWaiter = Arc<Mutex<Option<WriteWaiter>>>;
+/// A renewal's position in its entry, and its waiter.
+type Renewal = (usize, SharedWaiter);
 
 /// The renewals that this leader has accepted and not applied.
 #[derive(Default)]
 pub(in crate::consensus::driver) struct Renewals {
     batched: Vec<Renewal>,
     proposed: VecDeque<(LogPosition, Vec<Renewal>)>,
+    /// The entries that were considered during the current apply job. They precede those in `proposed`.
+    considered: Vec<(LogPosition, Vec<Renewal>)>,
     hazards: Hazards,
+}
+
+/// Committed renewals that no hazard concerns. Their outcome depends only on the current state.
+pub struct EarlyRenewals {
+    candidates: Vec<Candidate>,
+    expiry_ms: u64,
+    stall: Weak<()>,
+}
+
+struct Candidate {
+    index: LogIndex,
+    id: u64,
+    user: Option<String>,
+    waiter: SharedWaiter,
 }
 
 /// What the entries after the last applied entry can do to leases.
@@ -46,6 +65,8 @@ struct Hazards {
     attaching: BTreeMap<u64, BTreeSet<Option<String>>>,
     /// The latest cluster time at which leases expire.
     expiry_ms: u64,
+    /// It is dropped before the state can get an entry that was not examined.
+    stall: Arc<()>,
 }
 
 impl Renewals {
@@ -69,6 +90,8 @@ impl Renewals {
     }
 
     pub(in crate::consensus::driver) fn on_applied(&mut self, index: LogIndex) {
+        // The next job may stall too.
+        self.considered.drain(..).rev().for_each(|proposal| self.proposed.push_front(proposal));
         while self.proposed.pop_front_if(|(position, _)| position.index <= index).is_some() {}
         if self.hazards.through > LogIndex::ZERO {
             self.hazards = Hazards::default();
@@ -78,6 +101,8 @@ impl Renewals {
     /// Leaves all proposed renewals to the apply thread, because their entries may be replaced.
     pub(in crate::consensus::driver) fn on_role_change(&mut self) {
         self.proposed.clear();
+        self.considered.clear();
+        self.hazards = Hazards::default();
     }
 }
 
@@ -117,14 +142,28 @@ impl Hazards {
         }
     }
 
-    /// Whether a renewal by this user certainly succeeds, if it would succeed in the state that has this lease.
-    fn spare(&self, lease: &LeaseStatus, user: Option<&str>) -> bool {
+    /// Whether no command names this lease in a way that can make a renewal by this user fail.
+    fn spare(&self, id: u64, user: Option<&str>) -> bool {
         let is_shared = |users: &BTreeSet<Option<String>>| users.iter().any(|other| other.as_deref() != user);
-        // The lease of a single key ends with any write to that key.
-        !lease.of_one_key
-            && lease.ends_at_ms > self.expiry_ms
-            && !self.replaced.contains(&lease.id)
-            && !self.attaching.get(&lease.id).is_some_and(is_shared)
+        !self.replaced.contains(&id) && !self.attaching.get(&id).is_some_and(is_shared)
+    }
+}
+
+impl EarlyRenewals {
+    /// Responds to the renewals that certainly succeed. `read` calls [`renewable_lease`] with the current state.
+    pub fn answer(self, read: impl Fn(u64, Option<&str>) -> Option<(LeaseStatus, u64)>) {
+        let is_stalled = || self.stall.strong_count() > 0;
+        for Candidate { index, id, user, waiter } in self.candidates.into_iter().take_while(|_| is_stalled()) {
+            // The lease of a single key ends with any write to that key.
+            if let Some((lease, revision)) = read(id, user.as_deref())
+                && !lease.of_one_key
+                && lease.ends_at_ms > self.expiry_ms
+                && is_stalled()
+                && let Some(waiter) = waiter.lock().take()
+            {
+                waiter(Ok(WriteOutcome { index, revision, outcome: Outcome::LeaseKeptAlive { ttl_ms: lease.ttl_ms } }));
+            }
+        }
     }
 }
 
@@ -153,12 +192,12 @@ impl<H: Host> Driver<H> {
         self.stall_begins().filter(|_| oldest.index <= self.apply_waiting.last)
     }
 
-    /// Responds to the committed renewals whose outcome is certain, if that is due.
+    /// Lets the host respond to the committed renewals whose outcome is certain, if that is due.
     pub(in crate::consensus::driver) fn answer_renewals_early(&mut self, now: Instant) {
         if self.early_renewals_due().is_none_or(|due| due > now) {
             return;
         }
-        let (Renewals { proposed, hazards, .. }, log) = (&mut self.renewals, self.node.log());
+        let (Renewals { proposed, considered, hazards, .. }, log) = (&mut self.renewals, self.node.log());
         let committed = self.apply_waiting.last;
         let unexamined = LogRange { first: hazards.through.max(self.applied).next(), last: committed };
         if !unexamined.is_empty() {
@@ -168,23 +207,25 @@ impl<H: Host> Driver<H> {
             }
             hazards.through = committed;
         }
-        while let Some((LogPosition { index, .. }, renewals)) = proposed.pop_front_if(|(it, _)| it.index <= committed) {
-            let entry = log.entries(LogRange { first: index, last: index }).and_then(|mut entries| entries.next());
+        let mut candidates = Vec::new();
+        while let Some(proposal) = proposed.pop_front_if(|(it, _)| it.index <= committed) {
+            let (LogPosition { index, .. }, renewals) = considered.push_mut(proposal);
+            let entry = log.entries(LogRange { first: *index, last: *index }).and_then(|mut entries| entries.next());
             let Some(entry) = entry.filter(|_| !hazards.affects_all) else { continue };
             let items: Vec<_> = BatchDecoder::new(&entry.payload).collect();
             for (position, waiter) in renewals {
-                if let Ok(BatchItem { user, command: Command::KeepLeaseAlive { id }, .. }) = items[position]
-                    && let Some((lease, revision)) = self.host.renewable_lease(id, user)
-                    && hazards.spare(&lease, user)
-                    && let Some(waiter) = waiter.lock().take()
+                if let Ok(BatchItem { user, command: Command::KeepLeaseAlive { id }, .. }) = items[*position]
+                    && waiter.lock().is_some()
+                    && hazards.spare(id, user)
                 {
-                    waiter(Ok(WriteOutcome {
-                        index,
-                        revision,
-                        outcome: Outcome::LeaseKeptAlive { ttl_ms: lease.ttl_ms },
-                    }));
+                    let user = user.map(str::to_owned);
+                    candidates.push(Candidate { index: *index, id, user, waiter: waiter.clone() });
                 }
             }
+        }
+        if !candidates.is_empty() {
+            let (expiry_ms, stall) = (hazards.expiry_ms, Arc::downgrade(&hazards.stall));
+            self.host.answer_renewals(EarlyRenewals { candidates, expiry_ms, stall });
         }
     }
 }
