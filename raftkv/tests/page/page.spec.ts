@@ -53,6 +53,7 @@ test("the cluster is drawn with its verdict, leader, members and changes", async
   await open(page);
   await expectVerdict(page, "ok");
   await expect(page.locator("#backup")).toHaveText("none recorded");
+  await expect(page.locator("#undo")).toHaveText(/^Undo reaches back to the first revision/);
   await expect(page.getByRole("img", { name: `${leader}: leader` })).toBeVisible();
   const members = page.getByRole("table", { name: "Members" }).getByRole("row");
   await expect(members).toHaveCount(4);

@@ -47,9 +47,29 @@ async fn a_gap_is_reported_and_starts_a_new_chain_and_a_restore_reuses_no_revisi
     cluster.says(&restore("b --rev 111"), 1, "--rev 110");
 
     cluster.says("rm $(ls b/*.changes | tail -n 1); raftkv catalog b", 9, ".changes is missing");
-    let _follower = follow();
+    cluster.says("raftkv catalog b", 9, "(until a missing file)");
+    let follower = follow();
     cluster.until("raftkv-cli status 2>&1 | grep 'except for a gap' && test $(ls b/*.head | wc -l) = 2").await;
     cluster.says(&restore("b"), 0, "Restored 100 keys");
+    drop(follower);
+    let _follower = cluster.spawn("raftkv backup --follow --to b", "again.log");
+    cluster.until("grep 'changes is missing' again.log").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_two_restores_the_next_one_brings_back_the_cluster_in_use() {
+    let cluster = Cluster::start(1).await;
+    let folder = cluster.path("b");
+    let backup = format!("raftkv backup --to {}", folder.display());
+    cluster.sh(&format!("for color in red green; do raftkv-cli put color $color; {backup}; done"));
+    let mut revisions = Vec::new();
+    for (revision, world) in [(3, "abandoned"), (2, "in-use")] {
+        let restored = cluster.restored(&format!("b --rev {revision} --ca-dir out/ca"), 1).await;
+        revisions.push(restored.sh(&format!("raftkv-cli put world {world}; {backup} >&2")).parse::<u64>().unwrap());
+    }
+    assert!(revisions[0] < revisions[1], "{revisions:?}");
+    assert_eq!(cluster.restored("b", 1).await.sh("raftkv-cli get color; raftkv-cli get world"), "redin-use");
+    cluster.says(&restore("b --at now"), 2, "omit --at");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -63,6 +83,24 @@ async fn a_restore_never_skips_a_newer_backup_that_it_cannot_read() {
     let renamed = format!("b/successor_{}", newest.split_once('_').unwrap().1);
     cluster.says(&format!("mv {newest} {renamed}; {}", restore("b")), 9, "successor_");
     cluster.says(&restore("b --rev 2"), 0, "Restored 1 key");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs testbed: make test-all"]
+async fn a_backup_that_a_fast_clock_has_dated_does_not_count_as_recent() {
+    let Some(bed) = Bed::enter() else { return };
+    let mut cluster = bed.start(1).await;
+    let age = format!("age=$(($(date +%s) - $(cat {}/last-backup)))", cluster.nodes[0].data().display());
+    cluster.nodes[0].stop();
+    let clock = cluster.nodes[0].machine().shift_clock(3600);
+    cluster.start_all().await;
+    cluster.sh("raftkv backup --to b");
+    cluster.until(&format!("{age}; ((age < -3000))")).await;
+    cluster.nodes[0].stop();
+    drop(clock);
+    cluster.start_all().await;
+    cluster.sh("raftkv backup --to b");
+    cluster.until(&format!("{age}; ((age >= 0))")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 /// Waits until the follower has stored everything that was written so far.
-pub(super) async fn until_backed_up(cluster: &Cluster) {
+pub(crate) async fn until_backed_up(cluster: &Cluster) {
     let (client, now) = (cluster.client(), now_ms() / 1000);
     eventually("the backup of the latest changes", async || {
         for node in &cluster.nodes {
@@ -29,7 +29,7 @@ pub(super) async fn until_backed_up(cluster: &Cluster) {
     .await;
 }
 
-pub(super) fn restore(arguments: &str) -> String {
+pub(crate) fn restore(arguments: &str) -> String {
     format!("rm -rf new; raftkv restore {arguments} --dir new {}", node_options(1))
 }
 

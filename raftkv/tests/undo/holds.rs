@@ -28,6 +28,23 @@ async fn a_refused_rollback_keeps_its_revision_across_a_restart_until_it_has_suc
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn early_compaction_stops_at_the_revision_of_a_refused_rollback() {
+    let cluster = Cluster::start(1).await;
+    fill(&cluster, 10);
+    cluster.sh("raftkv-cli del --prefix big/");
+    cluster.until("raftkv-cli settings set quota_mib 16").await;
+    let rollback = "raftkv-cli rollback --prefix big/ --rev 11 --yes";
+    cluster.says(rollback, 5, "nothing was changed");
+    cluster.sh("raftkv-cli settings set compact_age_min 1s");
+    cluster.until("! head -c 1000000 /dev/urandom | raftkv-cli put other -").await;
+    // The leader decides once a second.
+    super::moment().await;
+    cluster.sh("raftkv-cli settings set quota_mib 1024");
+    cluster.until("raftkv-cli put other x").await;
+    assert_eq!(cluster.sh(rollback), "10");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_rollback_checks_quotas_and_permissions_first_and_frees_a_quota_before_it_needs_it() {
     let cluster = Cluster::start(1).await;
     import(&cluster, "team/live/", 1500, "old");

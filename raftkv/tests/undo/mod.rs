@@ -1,7 +1,7 @@
 //! Tests with real processes how mistakes are undone: times, rollbacks, continuous backups and purges.
 
 mod catalog;
-mod following;
+pub(crate) mod following;
 mod holds;
 mod purge;
 mod rollback;
@@ -15,7 +15,7 @@ fn now_ms() -> u64 {
 }
 
 /// Returns a time that is clearly after all earlier writes, and clearly before all later ones.
-async fn moment() -> String {
+pub(crate) async fn moment() -> String {
     const MARGIN: Duration = Duration::from_secs(1);
     tokio::time::sleep(MARGIN).await;
     let moment = exact_date(now_ms());

@@ -60,9 +60,9 @@ pub(crate) async fn revision_at(client: &Client, text: &str, level: Level) -> Re
     let Some(revision) = times.revision else {
         let cause = with_oldest(times.absence(at_ms, |time_ms| zone.show(time_ms)), oldest(&times));
         return Err(Failure::new(Code::Other, cause).with_next(if times.is_compacted {
-            "use a later time, or restore a backup with raftkv restore".to_owned()
+            "use a later time, or restore a backup with raftkv restore"
         } else {
-            format!("use a later time, or name a revision from {} on instead", times.compacted.max(1))
+            "use a later time, or name a revision instead, which raftkv-cli history KEY helps to choose"
         }));
     };
     print_stderr(&format!("{} is revision {revision}", zone.show(at_ms)));

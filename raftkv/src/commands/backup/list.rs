@@ -123,6 +123,11 @@ fn write_text(out: &mut impl Write, history: &History) -> io::Result<()> {
             writeln!(out, "  {from} {:27}  revision {}", "(a full backup)", revisions.start())?;
         }
     }
+    // Only reading the changes would show at which time they end.
+    for backup in history.backups.iter().filter(|it| it.has_gap()) {
+        let (from, revision) = (exact_date(backup.first_ms()), backup.files.name.revision);
+        writeln!(out, "  {from} {:27}  revisions from {revision}", "(until a missing file)")?;
+    }
     Ok(())
 }
 

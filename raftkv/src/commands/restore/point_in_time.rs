@@ -56,9 +56,10 @@ impl PointInTime {
             .min()
         {
             Some(oldest_ms) => Ok(format!("the oldest time that can be restored is {}", zone.show_exactly(oldest_ms))),
-            None => {
-                Err(usage(format!("{source} has no backup with changes, which only `raftkv backup --follow` stores")))
-            }
+            None => Err(usage(format!(
+                "{source} has no backup with changes, which only `raftkv backup --follow` stores; omit --at for the \
+                 newest full backup, or choose one from `raftkv catalog` with --rev"
+            ))),
         };
         let stop = match selection.at.as_ref().map(|text| parse_moment(text, now_ms, Some(&zone))) {
             Some(Ok(time_ms)) => Stop::Time(time_ms),
@@ -190,7 +191,8 @@ impl PointInTime {
                 | ReplayError::MaybeTooNew(revision)
                 | ReplayError::Uncertain(revision, _)
                 | ReplayError::Indivisible(revision)
-                | ReplayError::Migrating(revision)),
+                | ReplayError::Migrating(revision)
+                | ReplayError::BeforeMigration(revision)),
             ) => {
                 let next = format!("the same command with --rev {revision}, or with another revision");
                 let status = if matches!(error, ReplayError::TooNew(_)) { OTHER } else { UNSAFE };

@@ -7,6 +7,7 @@ mod report;
 
 pub(crate) use history::{Assessment, History};
 
+use crate::clock::wall_clock_ms;
 use crate::metrics::Metrics;
 use crate::service::local_node::LocalNode;
 use parking_lot::Mutex;
@@ -121,22 +122,22 @@ impl Health {
     }
 
     pub(crate) fn last_backup(&self) -> Option<u64> {
-        *self.last_backup.lock()
+        self.last_backup.lock().filter(is_past)
     }
 
     pub(crate) fn backed_up_through(&self) -> Option<u64> {
-        *self.backed_up_through.lock()
+        self.backed_up_through.lock().filter(is_past)
     }
 
     pub(crate) fn record_backed_up(&self, through: u64) {
         let mut known = self.backed_up_through.lock();
-        *known = Some(through).max(*known);
+        *known = Some(through).filter(is_past).max(known.filter(is_past));
     }
 
     /// Records that a backup was stored at this time, unless a later backup is known.
     pub(crate) fn record_backup(&self, time: u64) {
         let mut last_backup = self.last_backup.lock();
-        if *last_backup >= Some(time) {
+        if Some(time).filter(is_past) <= last_backup.filter(is_past) {
             return;
         }
         *last_backup = Some(time);
@@ -148,4 +149,10 @@ impl Health {
             }
         });
     }
+}
+
+/// A time in the future comes from a wrong clock, and would silence the warnings about old backups until then.
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "`Option::filter` passes a reference")]
+fn is_past(seconds: &u64) -> bool {
+    *seconds <= wall_clock_ms() / 1000
 }

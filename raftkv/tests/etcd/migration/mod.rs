@@ -9,6 +9,8 @@ mod real_etcd;
 mod revisions;
 
 use crate::common::{Cluster, eventually, stderr};
+use crate::undo::following::{restore, until_backed_up};
+use crate::undo::moment;
 use client::{Delete, NewLease, Put};
 use rustix::process::{Pid, Signal, kill_process};
 use std::process::{Command, Output, Stdio};
@@ -52,6 +54,20 @@ fn assert_says(output: &Output, code: i32, words: &[&str]) {
         "{}: {text}",
         output.status
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_time_before_the_migration_is_refused_live_and_by_a_restore() {
+    let (etcd, cluster) = (Cluster::start(1).await, Cluster::start(1).await);
+    etcd.sh("raftkv-cli put color red");
+    let _follower = cluster.spawn("raftkv backup --follow --to b", "follow.log");
+    until_backed_up(&cluster).await;
+    let before = moment().await;
+    let moved = with_etcd(&cluster, &["migrate", "--cut-over", "--from-etcd"], &etcd).output().unwrap();
+    assert!(moved.status.success(), "{}", text(&moved));
+    until_backed_up(&cluster).await;
+    cluster.says(&format!("raftkv-cli rollback --prefix color --at {before} --yes"), 1, "name a revision instead");
+    cluster.says(&restore(&format!("b --at {before}")), 8, "the keys were still in etcd");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,7 +4,7 @@
 //! therefore reads the log twice: the [`Calendar`] collects the periods, and the [`Replay`] applies the entries.
 
 use crate::payload::{BatchDecoder, Command, HistoryCommand, StoredSettings};
-use crate::state::engine::{Engine, Table};
+use crate::state::engine::{Cursor, Engine, Snapshot, Table};
 use crate::state::error::StateError;
 use crate::state::machine::StateMachine;
 use crate::state::tables::thresholds::Thresholds;
@@ -46,6 +46,9 @@ pub enum ReplayError {
     /// The revisions of a migration have no time.
     #[error("at that time, the cluster had only a copy of etcd's keys at revision {0}, which may be incomplete")]
     Migrating(u64),
+    /// The operator probably means the keys that etcd had at that time.
+    #[error("at that time, the keys were still in etcd, and this cluster was empty at revision {0}")]
+    BeforeMigration(u64),
     /// The state machine has failed.
     #[error(transparent)]
     State(#[from] StateError),
@@ -58,13 +61,16 @@ pub struct Calendar {
     later_doubts: Vec<Doubt>,
     last: LogPosition,
     time_ms: u64,
+    /// The last entry that belongs to a migration.
+    migrated_at: LogIndex,
 }
 
 impl Calendar {
     /// Begins with the periods of a state.
     pub fn of<E: Engine>(machine: &StateMachine<E>) -> Result<Calendar, StateError> {
         let periods = Periods::decode(machine.reader().engine().load(Table::Meta, PERIODS)?)?;
-        Ok(Calendar { periods, later_doubts: Vec::new(), last: machine.applied(), time_ms: machine.time_ms() })
+        let (last, time_ms) = (machine.applied(), machine.time_ms());
+        Ok(Calendar { periods, later_doubts: Vec::new(), last, time_ms, migrated_at: LogIndex::ZERO })
     }
 
     /// Reads the next entry. It ignores an entry that it has already seen.
@@ -84,6 +90,8 @@ impl Calendar {
                 self.periods.set_clock(entry.index, mark, self.time_ms, offset_ms, is_confirmed);
             } else if let Command::History(HistoryCommand::DisputeClock { by_ms }) = item.command {
                 self.periods.dispute(by_ms);
+            } else if matches!(item.command, Command::Migrate(_)) {
+                self.migrated_at = entry.index;
             }
         }
     }
@@ -111,6 +119,7 @@ pub struct Replay<'m, E: Engine> {
     machine: &'m mut StateMachine<E>,
     stop: Stop,
     periods: Vec<Reconciled>,
+    migrated_at: LogIndex,
     /// The state after the last entry that is certainly not too late.
     certain: Visible,
     is_complete: bool,
@@ -149,6 +158,7 @@ impl<'m, E: Engine> Replay<'m, E> {
             machine,
             stop,
             periods: calendar.periods.reconciled(&calendar.later_doubts),
+            migrated_at: calendar.migrated_at,
             is_complete,
         };
         let reached = replay.reached();
@@ -212,6 +222,10 @@ impl<'m, E: Engine> Replay<'m, E> {
         if matches!(self.stop, Stop::Time(_)) && self.machine.reader().restrictions().is_migrating() {
             return Err(ReplayError::Migrating(revision));
         }
+        let migration_follows = matches!(self.stop, Stop::Time(_)) && self.migrated_at > self.machine.applied().index;
+        if migration_follows && self.is_empty()? {
+            return Err(ReplayError::BeforeMigration(revision));
+        }
         if matches!(self.stop, Stop::Revision(wanted) if revision > wanted) {
             return Err(ReplayError::Indivisible(revision));
         }
@@ -226,6 +240,15 @@ impl<'m, E: Engine> Replay<'m, E> {
             self.is_complete = matches!(self.stop, Stop::Revision(wanted) if self.machine.revision() >= wanted);
         }
         Ok(())
+    }
+
+    fn is_empty(&self) -> Result<bool, StateError> {
+        let reader = self.machine.reader();
+        let snapshot = reader.engine().snapshot();
+        let mut keys = snapshot.cursor(Table::Current, &[], None);
+        keys.seek_first();
+        keys.check()?;
+        Ok(keys.item().is_none())
     }
 
     fn time_max(&self) -> u64 {

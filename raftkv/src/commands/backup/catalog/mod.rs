@@ -226,6 +226,11 @@ impl Backup {
         self.flaw_after(self.head.map_or(u64::MAX, |head| head.start))
     }
 
+    /// Whether this is a chain that lacks some of its changes, so that only its beginning can be restored.
+    pub(in crate::commands) fn has_gap(&self) -> bool {
+        self.files.has_full && self.head.is_some() && self.damage.is_none() && self.flaw().is_some()
+    }
+
     /// Like [`flaw`](Backup::flaw), if the entries up to this index are not needed.
     fn flaw_after(&self, index: u64) -> Option<Flaw> {
         let Stored { name, changes, has_full, .. } = &self.files;

@@ -16,13 +16,18 @@ const PAUSE_FACTOR: u32 = 10;
 /// Runs until the follower has ended, and sends each gap once.
 pub(super) fn search(arguments: &Arguments, progress: &Mutex<Progress>, found: &Sender<Gap>) {
     let mut reported = BTreeSet::new();
-    let mut pause = PAUSE_MIN;
+    // The verdict forgets the gaps that the previous process has reported, so the first search does not wait.
+    let mut pause = super::RETRY_INTERVAL;
     loop {
         std::thread::sleep(pause);
         let Some(current) = progress.lock().chain.clone() else { continue };
         let began = Instant::now();
         let listed = arguments.destination().and_then(|destination| inventory::read(&destination));
         pause = PAUSE_MIN.max(PAUSE_FACTOR * began.elapsed());
+        // `--keep` may have begun to remove further backups.
+        if progress.lock().chain.as_ref() != Some(&current) {
+            continue;
+        }
         let catalog = listed
             .inspect_err(|error| tell(&format!("warning: cannot check for gaps: {}", with_causes(error))))
             .unwrap_or_default();
