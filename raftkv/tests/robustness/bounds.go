@@ -15,7 +15,9 @@ import (
 type usage map[string]int64
 
 // slack is how much each resource may grow in a run of any length, as caches and pools fill.
-var slack = usage{"descriptors": 20, "files": 20, "small tables and segments": 60, "bytes of memory": memoryMiB << 20 / 4}
+var slack = usage{"descriptors": 20, "files": 20, "small tables": 60, "segments": 60, "bytes of memory": memoryMiB << 20 / 4}
+
+const tableBytes = "bytes of tables"
 
 var anonymousMemory = regexp.MustCompile(`RssAnon:\s*(\d+) kB`)
 
@@ -73,12 +75,18 @@ func (m *member) measure() usage {
 		}
 	}
 	_ = filepath.WalkDir(m.node.Dir, func(path string, entry os.DirEntry, _ error) error {
-		if isData(path) {
+		switch filepath.Ext(path) {
+		case ".wal":
+			used["segments"]++
+		case ".sst":
 			// The large files grow with the history, and so do the files of changes.
-			if info, err := entry.Info(); err == nil && (info.Size() < 256<<10 && !hasChanges(path) || filepath.Ext(path) == ".wal") {
-				used["small tables and segments"]++
+			if info, err := entry.Info(); err == nil {
+				used[tableBytes] += info.Size()
+				if info.Size() < 256<<10 && !hasChanges(path) {
+					used["small tables"]++
+				}
 			}
-		} else {
+		default:
 			used["files"]++
 		}
 		return nil
@@ -97,7 +105,13 @@ func hasChanges(table string) bool {
 func (r *run) checkCreep() {
 	err := retry(r.limits.named, func() error {
 		for m, samples := range r.usage {
-			for resource, now := range m.measure() {
+			used := m.measure()
+			// For an hour after a backup process has stopped, the log may grow by twice the size of the state.
+			if r.plan.backup {
+				used["segments"] -= 2 * used[tableBytes] >> 20
+			}
+			delete(used, tableBytes)
+			for resource, now := range used {
 				var early int64
 				for _, sample := range samples[:len(samples)/3+1] {
 					early = max(early, sample[resource])

@@ -47,7 +47,7 @@ async fn a_gap_is_reported_and_starts_a_new_chain_and_a_restore_reuses_no_revisi
     cluster.says(&restore("b --rev 111"), 1, "--rev 110");
 
     cluster.says("rm $(ls b/*.changes | tail -n 1); raftkv catalog b", 9, ".changes is missing");
-    cluster.says("raftkv catalog b", 9, "(until a missing file)");
+    cluster.says("raftkv catalog b >&2", 9, "(until a missing file)");
     let follower = follow();
     cluster.until("raftkv-cli status 2>&1 | grep 'except for a gap' && test $(ls b/*.head | wc -l) = 2").await;
     cluster.says(&restore("b"), 0, "Restored 100 keys");
@@ -58,10 +58,11 @@ async fn a_gap_is_reported_and_starts_a_new_chain_and_a_restore_reuses_no_revisi
 
 #[tokio::test(flavor = "multi_thread")]
 async fn after_two_restores_the_next_one_brings_back_the_cluster_in_use() {
-    let cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::start(1).await;
     let folder = cluster.path("b");
     let backup = format!("raftkv backup --to {}", folder.display());
     cluster.sh(&format!("for color in red green; do raftkv-cli put color $color; {backup}; done"));
+    cluster.nodes[0].stop();
     let mut revisions = Vec::new();
     for (revision, world) in [(3, "abandoned"), (2, "in-use")] {
         let restored = cluster.restored(&format!("b --rev {revision} --ca-dir out/ca"), 1).await;
