@@ -71,7 +71,7 @@ fn execute(state: &mut State, request: Request) {
         let outcome = outcomes.into_iter().next().expect("the command has an outcome");
         assert!(!matches!(outcome, Outcome::Invalid { .. }), "{request:?} was accepted: {outcome:?}");
         let (index, revision) = (state.machine.applied().index, state.machine.revision());
-        let response = write_reply(WriteOutcome { index, revision, outcome }, asked);
+        let response = write_reply(WriteOutcome { index, revision, outcome, work: 0 }, asked);
         assert!(
             !matches!(&response, Response::Error(error) if error.code() == wire::ErrorCode::Internal),
             "{response:?}"

@@ -528,7 +528,7 @@ fn answer(waiting: EntryWaiters, entry: &Entry) {
     for waiter in waiting.waiters {
         if waiting.position == entry.position() {
             let outcome = Outcome::Put { revision: entry.index.0, previous: None };
-            waiter(Ok(WriteOutcome { index: entry.index, revision: entry.index.0, outcome }));
+            waiter(Ok(WriteOutcome { index: entry.index, revision: entry.index.0, outcome, work: 0 }));
         } else {
             waiter(Err(WriteRefusal::NotLeader { leader: None }));
         }

@@ -4,13 +4,12 @@ use crate::world::{SharedHost, World};
 use raft::{Config, HardState, Instant, LogIndex, LogPosition, Membership, Node, NodeId, Restored, Role, Term};
 use raftkv_replica::internal::directory::MemberDirectory;
 use raftkv_replica::internal::driver::{
-    Driver, DriverConfig, ReadRefusal, RestoredDisk, SpaceLimits, StateFacts, WriteRefusal,
+    Driver, DriverConfig, DriverSizes, Input, ReadRefusal, RestoredDisk, SpaceLimits, StateFacts, WriteRefusal,
+    WriteRequest,
 };
 use std::time::Duration;
-use storage::internal::{
-    Command, EncodedCommand, KeyRange, Put, RangeLimits, SessionCall, VALUES_IN_MEMORY_MAX, WorkKind,
-};
-use storage::state::{STATE_FORMAT, STATE_FORMAT_OLDEST, Tally, Work};
+use storage::internal::{Command, EncodedCommand, KeyRange, Put, RangeLimits, SessionCall, VALUES_IN_MEMORY_MAX};
+use storage::state::{STATE_FORMAT, STATE_FORMAT_OLDEST, Work};
 
 #[test]
 fn writes_that_come_together_become_one_entry_and_each_is_answered_once() {
@@ -37,17 +36,15 @@ fn an_entry_deletes_one_range_at_most_and_returns_few_values() {
         EncodedCommand::of(&Command::DeleteRange { range, limits, previous: false }, None)
     };
     let ends: [&[u8]; 5] = [b"k\0", b"z", b"z", b"k\0", b"k\0"];
+    // The scheduler learns that these commands are cheap, so all of them may be in the log at once.
+    let _known = ends.map(|end| world.command(leader, delete(end)));
+    world.settle();
     let waiting: Vec<_> = ends.map(|end| world.command(leader, delete(end))).into();
     world.settle();
     let indices: Vec<u64> = waiting.iter().map(|outcome| outcome.try_recv().unwrap().unwrap().index.0).collect();
     let first = indices[0];
     assert_eq!(indices, [first, first, first + 1, first + 1, first + 1]);
 
-    // These commands are known to be cheap, so all of them may be in the log at once.
-    world.nodes[leader].facts.work.0[WorkKind::Values.index().unwrap()] = Tally { commands: 1_000, bytes: 1_000 };
-    let outcome = world.write(leader, "k");
-    world.settle();
-    assert!(outcome.try_recv().is_ok());
     let returned = Command::Put(Put { previous: true, ..Put::new(b"k", b"v") });
     let puts: Vec<_> = (0..=VALUES_IN_MEMORY_MAX).map(|_| EncodedCommand::of(&returned, None)).collect();
     let waiting: Vec<_> = puts.into_iter().map(|put| world.command(leader, put)).collect();
@@ -69,7 +66,13 @@ fn commands_of_unknown_cost_let_others_pass() {
         (0..10).map(|_| world.command(leader, EncodedCommand::of(&delete, None))).collect()
     };
     let deletes = delete_many(&mut world);
-    let put = world.write(leader, "k");
+    let (respond, put) = std::sync::mpsc::channel();
+    let request = WriteRequest {
+        command: EncodedCommand::of(&Command::Put(Put::new(b"k", b"v")), None),
+        source: Some(protocol::internal::Source::new(Some("other".into()), None).into()),
+        waiter: Box::new(move |result| respond.send(result).unwrap()),
+    };
+    world.nodes[leader].driver.handle(world.now, Input::Write(request));
     world.settle();
     let put = put.try_recv().unwrap().unwrap().index;
     let deletes: Vec<LogIndex> = deletes.iter().map(|delete| delete.try_recv().unwrap().unwrap().index).collect();
@@ -79,6 +82,8 @@ fn commands_of_unknown_cost_let_others_pass() {
 
     world.cut_off.insert(follower);
     world.cut_off.insert((leader + 2) % 3);
+    // A new scheduler has forgotten that these deletes were cheap.
+    world.adjust(leader, |driver| driver.with_sizes(DriverSizes::default()));
     let deletes = delete_many(&mut world);
     world.settle();
     assert!(deletes.iter().all(|delete| delete.try_recv().is_err()), "nobody can know yet");

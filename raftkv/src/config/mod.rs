@@ -41,9 +41,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use storage::state::{STATE_FORMAT, STATE_FORMAT_OLDEST};
 
-/// The limit on uncommitted bytes. It is raised if two values of the maximum size need more.
-const UNCOMMITTED_BYTES_MAX: usize = 16 << 20;
-/// The driver admits up to 1 MiB more than that or than the largest request. The rest is for renewals.
+/// The part of the uncommitted bytes that is left for renewals, and for small writes that pass a full window.
 const UNCOMMITTED_RESERVE_BYTES: usize = 3 << 20;
 
 const COMPACT_AGE_MIN: Duration = Duration::from_secs(60);
@@ -466,9 +464,8 @@ impl Configuration {
             inflight_bytes_max,
             // A follower that is further behind gets its entries from the log's files.
             cache_bytes_max: inflight_bytes_max,
-            // Writing the pending entries must take less than an election timeout, so further
-            // proposals are rejected.
-            uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX.max(2 * value_bytes_max) + UNCOMMITTED_RESERVE_BYTES,
+            // The core must accept whatever the driver admits: its window, and one more request.
+            uncommitted_bytes_max: resources::WINDOW_BYTES_MAX + 2 * value_bytes_max + UNCOMMITTED_RESERVE_BYTES,
             lease_reads: self.cluster.lease_reads,
             ..defaults
         }

@@ -8,6 +8,8 @@ use std::fs;
 use std::path::Path;
 
 const MIB: u64 = 1 << 20;
+/// Writing the unapplied entries must take less than an election timeout.
+pub(super) const WINDOW_BYTES_MAX: usize = 17 << 20;
 const VOLUME_MIB_MIN: u64 = 64;
 const MEMORY_MIB_MIN: u64 = 128;
 /// A delete needs about 300 bytes for each key, and the caches grow with the memory.
@@ -109,7 +111,7 @@ impl MemoryPlan {
             block_cache: bytes(storage.block_cache_mib),
             write_buffer: bytes(storage.write_buffer_mib),
             in_flight: usual / 16,
-            window: (usual / 32).min(17 << 20),
+            window: (usual / 32).min(WINDOW_BYTES_MAX),
             watch_events: (usual / 32).min(16 << 20),
             // A scan in key order holds up to 2 MiB, another scan up to 64 MiB, and a hash 46 MiB.
             scans: (usual >> 23).min(128),

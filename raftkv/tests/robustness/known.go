@@ -20,8 +20,6 @@ type knownFailure struct {
 
 // knownFailures is the only list of exceptions. The fix of a bug removes its entry.
 var knownFailures = []knownFailure{
-	{issue: 81, name: "many small writers starve another writer", during: []string{"fleet of writers"},
-		rules: []rule{majorityStalls, falseOK}, text: "the uploading client"},
 	{issue: 81, name: "watches and socket buffers exceed the memory", during: []string{"watches behind", "stalled watchers"},
 		rules: []rule{overMemory}},
 }

@@ -106,8 +106,9 @@ impl Waiters {
             if waiting.position.term == entry.term {
                 let counts = (waiting.waiters.len(), applied.results.len());
                 assert_eq!(counts.0, counts.1, "each command of entry {} has one waiter", entry.index);
-                for (waiter, outcome) in waiting.waiters.into_iter().zip(applied.results) {
-                    waiter(Ok(WriteOutcome { index: entry.index, revision, outcome }));
+                let work = applied.work.into_iter().chain(std::iter::repeat(0));
+                for ((waiter, outcome), work) in waiting.waiters.into_iter().zip(applied.results).zip(work) {
+                    waiter(Ok(WriteOutcome { index: entry.index, revision, outcome, work }));
                 }
                 return;
             }

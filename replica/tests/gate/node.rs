@@ -196,7 +196,7 @@ impl Host {
         let mut outcomes = Vec::new();
         machine.apply_all(&[entry], &mut outcomes).unwrap();
         self.state.publish(&machine);
-        WriteOutcome { index, revision: machine.revision(), outcome: outcomes.remove(0).results.remove(0) }
+        WriteOutcome { index, revision: machine.revision(), outcome: outcomes.remove(0).results.remove(0), work: 0 }
     }
 }
 

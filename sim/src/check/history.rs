@@ -336,8 +336,12 @@ impl Operation {
         let header = header_of(reply);
         // The header has the result's own revision if there is one. Otherwise it has the revision
         // of the state at that time or later.
-        let outcome =
-            WriteOutcome { index: LogIndex(header.index), revision: header.revision, outcome: done.outcome.clone() };
+        let outcome = WriteOutcome {
+            index: LogIndex(header.index),
+            revision: header.revision,
+            outcome: done.outcome.clone(),
+            work: 0,
+        };
         // A renewal may get its response before the commands that precede it are applied.
         let is_renewal = matches!(request, Request::LeaseKeepAlive(_));
         (done.repeats || is_renewal || header.revision >= done.revision)
@@ -376,7 +380,8 @@ impl Operation {
                 self.check_not_stale(revision);
                 let transaction = LIMITS.transaction(transaction).expect("it was answered");
                 let outcome = model.outcome_at(&transaction, revision);
-                let expected = write_reply(WriteOutcome { index: LogIndex::ZERO, revision, outcome }, asked(request));
+                let expected =
+                    write_reply(WriteOutcome { index: LogIndex::ZERO, revision, outcome, work: 0 }, asked(request));
                 assert!(
                     expected == *answer,
                     "a wrong read: {self:?}\nat revision {revision} the result should be {expected:?}"

@@ -297,7 +297,7 @@ impl<E: Engine> StateMachine<E> {
     }
 
     fn convert_outcomes(&self, applied: Vec<AppliedEntry>, outcomes: &mut Vec<Applied>) {
-        for AppliedEntry { index, revision, results } in applied {
+        for AppliedEntry { index, revision, results, .. } in applied {
             let convert = |outcome| CommandOutcome::of(outcome, revision, self.access().revision());
             outcomes.push(Applied { index, results: results.into_iter().map(convert).collect() });
         }

@@ -2,7 +2,7 @@
 
 use super::{
     AccessChange, Alarm, EndedCredentials, HistoryCommand, KeyRange, LeaseBinding, LeaseLimits, MigrationCommand,
-    Operation, Owner, Put, RangeLimits, SessionCall, StoredSettings, Transaction, VALUES_IN_MEMORY_MAX, WorkKind,
+    Owner, Put, RangeLimits, SessionCall, StoredSettings, Transaction, VALUES_IN_MEMORY_MAX, WorkKind,
 };
 use crate::format::{
     FORMAT_WITH_ACCESS, FORMAT_WITH_CONTROL, FORMAT_WITH_SETTINGS, FORMAT_WITH_TRANSACTIONS, FORMAT_WITH_USER_DELETION,
@@ -194,15 +194,6 @@ impl Command<'_> {
             (_, 1..VALUES_IN_MEMORY_MAX) => WorkKind::Values,
             (_, _) => WorkKind::Ranges,
         }
-    }
-
-    /// Whether the command revokes a lease, or deletes one key and does nothing else.
-    pub(super) fn may_release(&self) -> bool {
-        let deletes_one = |operations: &[Operation<'_>]| matches!(operations, [Operation::DeleteRange { range, .. }] if range.single_key().is_some());
-        matches!(self, Command::RevokeLease { .. })
-            || matches!(self, Command::DeleteRange { range, .. } if range.single_key().is_some())
-            || matches!(self, Command::Transaction { transaction, .. }
-                if deletes_one(&transaction.success) && transaction.failure.is_empty())
     }
 
     /// How many values the command may have in memory, beyond its own bytes, because it returns,

@@ -49,7 +49,6 @@ pub struct EncodedCommand {
     is_growth: bool,
     is_repeatable: bool,
     is_renewal: bool,
-    may_release: bool,
     ends_entry: bool,
 }
 
@@ -102,7 +101,6 @@ impl EncodedCommand {
             is_growth: command.is_growth(session),
             is_repeatable: session.is_some() || command.is_repeatable(),
             is_renewal: matches!(command, Command::KeepLeaseAlive { .. }),
-            may_release: command.may_release(),
             ends_entry: matches!(command, Command::DeleteRange { range, limits, .. }
                 if limits.keys_max > super::ORDINARY_KEYS_MAX && range.single_key().is_none()),
         }
@@ -185,13 +183,6 @@ impl EncodedCommand {
     #[must_use]
     pub fn is_renewal(&self) -> bool {
         self.is_renewal
-    }
-
-    /// Whether the command has the form with which clients release a lock.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn may_release(&self) -> bool {
-        self.may_release
     }
 
     /// Whether no other command should follow in the same entry, because this one may be very large.

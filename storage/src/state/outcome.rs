@@ -18,6 +18,8 @@ pub struct AppliedEntry {
     /// One outcome per command, in order. Empty if the entry has no commands, like a membership
     /// entry.
     pub results: Vec<Outcome>,
+    /// The [work](crate::state::Work) of each command, up to the last one of unknown cost. It may differ between nodes.
+    pub work: Vec<u64>,
 }
 
 /// The outcome of one command.

@@ -73,7 +73,7 @@ pub struct EntryWaiters {
 impl WriteOutcome {
     pub(in crate::compat) fn into_current(self) -> current::WriteOutcome {
         let WriteOutcome { index, revision, outcome } = self;
-        current::WriteOutcome { index, revision, outcome: outcome.into() }
+        current::WriteOutcome { index, revision, outcome: outcome.into(), work: 0 }
     }
 }
 
@@ -114,7 +114,7 @@ impl std::error::Error for WriteRefusal {}
 pub(super) fn waiter_to_current(waiter: WriteWaiter) -> current::WriteWaiter {
     Box::new(|result| {
         // A waiter cannot read the state, so it does not know the access revision of a restricted write.
-        let convert = |current::WriteOutcome { index, revision, outcome }| WriteOutcome {
+        let convert = |current::WriteOutcome { index, revision, outcome, .. }| WriteOutcome {
             index,
             revision,
             outcome: CommandOutcome::of(outcome, revision, 0),

@@ -27,16 +27,7 @@ impl<H: Host> Driver<H> {
     pub(super) fn on_applied(&mut self, now: Instant, index: LogIndex, flushed: LogIndex, facts: StateFacts) {
         assert!(index >= self.applied, "applied index went back from {} to {index}", self.applied);
         self.applied = index;
-        let work = facts.work.since(self.facts.work);
-        let cost = std::mem::take(&mut self.applying_cost);
-        self.admission.on_completed(now, cost.total(), cost.actual_total(work));
-        self.cost_limits.on_finished(cost);
-        self.cost_limits.observe(now, work);
-        self.window.on_finished(cost);
-        self.window.observe(now, cost);
-        if let Some(target) = self.window.narrow_target() {
-            self.rests.observe(now, cost, target);
-        }
+        self.scheduler.finish(now, std::mem::take(&mut self.applying_cost), facts.work.since(self.facts.work).bytes());
         self.renewals.on_applied(index);
         self.freshness.applied(index, self.node.log());
         self.flushed = self.flushed.max(flushed);
@@ -80,7 +71,7 @@ impl<H: Host> Driver<H> {
         self.flushed = position.index;
         self.log_bytes = log_bytes;
         self.apply_waiting = LogRange { first: position.index.next(), last: position.index };
-        self.forget_installed(now, position.index);
+        self.forget_installed(position.index);
         self.outgoing.forget_all();
         self.step(now, Event::SnapshotInstalled { position });
     }

@@ -80,7 +80,6 @@ impl<H: Host> Driver<H> {
             self.expiry.retry_at = Some(now + self.sizes.stall_time / 2);
             return;
         }
-        self.admit_renewals(now, true);
         let DriverSizes { expired_max, expired_keys_max, .. } = self.sizes;
         let expire = Command::Expire { leases_max: expired_max, sessions_max: expired_max, keys_max: expired_keys_max };
         match self.propose_internal(now, &expire) {

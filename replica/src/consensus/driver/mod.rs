@@ -44,8 +44,8 @@ pub use interface::jobs::{ApplyEntries, ApplyJob, EntryWaiters, PersistJob};
 pub use interface::status::{DriverStatus, Measurements};
 pub use interface::waiting::{ReadRefusal, ReadWaiter, WriteOutcome, WriteRefusal, WriteWaiter};
 pub use limits::compaction::{SpaceLimits, SpaceSample};
-pub use limits::cost_limits::Cost;
 pub use limits::log_purge::PurgeWaiter;
+pub use limits::scheduler::Cost;
 pub use limits::settings::{FileSettings, SettingsEdit, SettingsRefusal, SettingsWaiter};
 pub use membership::fitness::{Readiness, Symptoms};
 pub use membership::{
@@ -59,17 +59,13 @@ use audit::votes::Votes;
 use expiry::LeaseExpiry;
 use format::Formats;
 use freshness::FreshnessTracker;
-use limits::admission::Admission;
 use limits::backlog::Backlogs;
 use limits::batching::BatchTimer;
 use limits::compaction::Space;
-use limits::cost_limits::CostLimits;
 use limits::log_purge::LogPurge;
 use limits::log_retention::LogRetention;
-use limits::ranks::Ranks;
-use limits::rests::Rests;
+use limits::scheduler::Scheduler;
 use limits::settings::Settings;
-use limits::window::Window;
 use membership::MembershipChanges;
 use membership::fitness::OwnFitness;
 use membership::placement::Placement;
@@ -105,7 +101,7 @@ pub struct Driver<H> {
     batch_waiters: Vec<WriteWaiter>,
     /// See [`EntryWaiters::repeatable`].
     batch_repeatable: Vec<usize>,
-    /// The cost of the batched commands, for admission control.
+    /// The cost of the batched commands.
     batch_cost: Cost,
     /// How many values these commands may hold in memory when they are applied.
     batch_values_in_memory: u32,
@@ -138,14 +134,8 @@ pub struct Driver<H> {
     clock: ClusterClock,
     wall_clocks: WallClocks,
     expiry: LeaseExpiry,
-    admission: Admission,
-    cost_limits: CostLimits,
-    ranks: Ranks,
-    window: Window,
-    rests: Rests,
+    scheduler: Scheduler<WriteRequest>,
     renewals: Renewals,
-    /// Renewals of heavy callers that wait for the window.
-    held_renewals: VecDeque<WriteRequest>,
     overload_logged_at: Option<Instant>,
     backlogs: Backlogs,
     outgoing: Outgoing,
@@ -172,11 +162,12 @@ impl<H: Host> Driver<H> {
         let formats = Formats::new(config.format_max, facts.format);
         let space = Space::new(config.space);
         let outgoing = Outgoing::new(config.first_timestamp);
+        let sizes = DriverSizes::default();
         let mut driver = Driver {
             node,
             host,
             config,
-            sizes: DriverSizes::default(),
+            sizes,
             actions: Actions::default(),
             batch: BatchEncoder::new(),
             batch_timer: BatchTimer::default(),
@@ -211,13 +202,8 @@ impl<H: Host> Driver<H> {
             clock: ClusterClock::new(facts.time_ms),
             wall_clocks: WallClocks::default(),
             expiry: LeaseExpiry::default(),
-            admission: Admission::new(now),
-            cost_limits: CostLimits::new(&DriverSizes::default()),
-            ranks: Ranks::default(),
-            window: Window::new(&DriverSizes::default()),
-            rests: Rests::new(&DriverSizes::default()),
+            scheduler: Scheduler::new(sizes.window_bytes_min, sizes.window_bytes_max),
             renewals: Renewals::default(),
-            held_renewals: VecDeque::new(),
             overload_logged_at: None,
             backlogs: Backlogs::default(),
             outgoing,
@@ -239,13 +225,7 @@ impl<H: Host> Driver<H> {
     /// Replaces the default sizes.
     #[must_use]
     pub fn with_sizes(self, sizes: DriverSizes) -> Driver<H> {
-        Driver {
-            sizes,
-            cost_limits: CostLimits::new(&sizes),
-            window: Window::new(&sizes),
-            rests: Rests::new(&sizes),
-            ..self
-        }
+        Driver { sizes, scheduler: Scheduler::new(sizes.window_bytes_min, sizes.window_bytes_max), ..self }
     }
 
     /// When [`Driver::flush`] must be called even if nothing arrives.
@@ -258,7 +238,6 @@ impl<H: Host> Driver<H> {
             self.batch_due(),
             self.outgoing.due(),
             self.early_renewals_due(),
-            self.rests.next_end(),
         ];
         deadlines.into_iter().flatten().fold(self.housekeeping_at, Instant::min)
     }
@@ -384,8 +363,7 @@ impl<H: Host> Driver<H> {
             self.check_snapshot_sender(now);
             self.send_probes(now);
             self.place_leader(now);
-            self.ranks.decay(now);
-            self.window.follow_commit_time(now, self.commit_time(now, 1));
+            self.refuse_overdue(now);
             self.host.measured(self.measurements(now));
         }
     }
@@ -413,7 +391,7 @@ impl<H: Host> Driver<H> {
         for waiter in self.batch_waiters.drain(..) {
             waiter(Err(WriteRefusal::Stopping));
         }
-        while let Some(request) = self.pop_queued() {
+        for request in self.scheduler.drain() {
             (request.waiter)(Err(WriteRefusal::Stopping));
         }
         for entry in self.proposed.drain(..) {

@@ -187,7 +187,7 @@ pub fn first_answer<E: Engine>(
     let kept = reader.stored_response(call, sender.user())?;
     // This response has no log entry of its own.
     let index = LogIndex::ZERO;
-    Ok(kept.map(|(revision, outcome)| write_reply(WriteOutcome { index, revision, outcome }, asked)))
+    Ok(kept.map(|(revision, outcome)| write_reply(WriteOutcome { index, revision, outcome, work: 0 }, asked)))
 }
 
 /// The reply to an applied write.
@@ -196,7 +196,7 @@ pub fn first_answer<E: Engine>(
 /// When the result belongs to a control command, or to a command that only leaders propose.
 #[must_use]
 pub fn write_reply(done: WriteOutcome, asked: Asked) -> Response {
-    let WriteOutcome { index, revision: current, outcome } = done;
+    let WriteOutcome { index, revision: current, outcome, .. } = done;
     let at = |revision| Some(wire::Header { revision, index: index.0 });
     let header = at(current);
     match outcome {

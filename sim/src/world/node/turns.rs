@@ -82,7 +82,6 @@ impl World {
         process.host.set_disconnected(self.network.settings.loss > 0 && self.random.chance(100));
         // A waiting batch may have been admitted before the disk was full.
         let mut full_in = process.leads_with_full_disk().filter(|_| !process.driver.has_batch());
-        let releases_before = process.driver.releases_promoted();
         let mut taken = 0;
         while taken < drain_max {
             let Some(mut input) = process.inbox.pop_front() else { break };
@@ -96,9 +95,7 @@ impl World {
             taken += 1;
         }
         process.driver.flush(local);
-        self.counters.add("admission: heavy callers rested", process.driver.is_resting().into());
-        self.counters
-            .add("admission: a release got a better rank", process.driver.releases_promoted() - releases_before);
+        self.counters.add("admission: writes waited for the window", process.driver.has_queued_writes().into());
         let due = clock.when(process.driver.next_deadline());
         let since = process.batch_since.unwrap_or(now);
         process.batch_since = process.driver.has_batch().then_some(since);

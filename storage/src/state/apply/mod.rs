@@ -273,7 +273,7 @@ impl<'a, E: Engine> Run<'a, E> {
                 self.membership = Some(membership.clone());
             }
             let commands = &run.commands[first..*commands_end];
-            let mut results = Vec::with_capacity(commands.len());
+            let (mut results, mut work) = (Vec::with_capacity(commands.len()), Vec::new());
             for item in commands {
                 self.is_last_of_entry = results.len() + 1 == commands.len();
                 let kind = item.as_ref().map_or(WorkKind::KnownCost, |item| item.command.work_kind());
@@ -283,7 +283,10 @@ impl<'a, E: Engine> Run<'a, E> {
                 self.kept_bytes += returned;
                 if let Some(before) = before {
                     // A returned value is also encoded for the response, and kept in a session.
-                    self.work.add(kind, self.work_bytes() - before + 2 * returned as u64);
+                    let bytes = self.work_bytes() - before + 2 * returned as u64;
+                    self.work.add(kind, bytes);
+                    work.resize(results.len(), 0);
+                    work.push(bytes);
                 }
                 results.push(outcome);
                 if self.progress.revision >= self.thresholds.revision_max {
@@ -300,7 +303,7 @@ impl<'a, E: Engine> Run<'a, E> {
             is_full = self.has_bypassed_overlay
                 || self.progress.revision >= self.thresholds.revision_max
                 || self.kept_bytes + self.overlay.learned_bytes() >= self.kept_bytes_max;
-            outcomes.push(AppliedEntry { index: position.index, revision: self.progress.revision, results });
+            outcomes.push(AppliedEntry { index: position.index, revision: self.progress.revision, results, work });
         }
         Ok(())
     }

@@ -51,6 +51,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// The unanswered TCP keep-alive probes after which a connection is closed.
 const KEEP_ALIVE_PROBES: u32 = 3;
+/// The kernel would buffer megabytes for a client that does not read, and cgroup v2 charges them to the node. This
+/// does not limit the bytes in flight, so a distant client keeps its rate.
+const UNSENT_BYTES_MAX: u32 = 64 << 10;
 // Otherwise idle connections would time out.
 const _: () = assert!(PING_INTERVAL.as_secs() < HEADER_TIMEOUT.as_secs());
 
@@ -221,6 +224,7 @@ type FirstBytes = [u8; HTTP2_PREFACE.len()];
 
 async fn first_bytes(stream: &TcpStream) -> io::Result<FirstBytes> {
     stream.set_nodelay(true)?;
+    socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
     keep_alive(stream)?;
     // If the client sends nothing, the handshake fails.
     let mut first = [TLS_HANDSHAKE; HTTP2_PREFACE.len()];

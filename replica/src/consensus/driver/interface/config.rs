@@ -39,11 +39,9 @@ pub struct DriverSizes {
     pub expired_max: u32,
     /// The most keys that such a command deletes, as for any delete. The first lease may have more.
     pub expired_keys_max: u32,
-    /// A larger write counts as large: see `limits/cost_limits.rs`.
-    pub large_write_bytes: u64,
-    /// The lower bound of the narrow window: see `limits/window.rs`.
+    /// The lower bound of the window: see `limits/scheduler/window.rs`. It holds a burst of small writes.
     pub window_bytes_min: u64,
-    /// The upper bound of both windows. It must be below the core's limit on uncommitted entries.
+    /// The upper bound of the window. With one more write, it must be below the core's limit on uncommitted entries.
     pub window_bytes_max: u64,
     /// An apply job that takes longer counts as stalled: see `writes/early_renewals.rs`.
     pub stall_time: Duration,
@@ -74,8 +72,7 @@ impl Default for DriverSizes {
             spare_cache_bytes: usize::MAX,
             expired_max: 1_000,
             expired_keys_max: 10_000,
-            large_write_bytes: 32 << 10,
-            window_bytes_min: 16 << 10,
+            window_bytes_min: 256 << 10,
             window_bytes_max: 17 << 20,
             stall_time: Duration::from_millis(100),
             senders_max: 4096,

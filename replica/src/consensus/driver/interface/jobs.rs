@@ -1,6 +1,6 @@
 //! The driver's jobs for the log thread and the apply thread.
 
-use crate::consensus::driver::limits::cost_limits::Cost;
+use crate::consensus::driver::limits::scheduler::Cost;
 use crate::consensus::driver::{PendingWrites, WriteWaiter};
 use raft::{Entry, HardState, Instant, LogMark, LogPosition, LogRange};
 

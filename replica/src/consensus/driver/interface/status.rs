@@ -68,23 +68,17 @@ impl<H: Host> Driver<H> {
             commit_time: self.reliable_commit_time(now),
             since_early_compaction: self.space.since_early_compaction(now),
             is_short_of_space: self.space.needs().next().is_some() && self.node.status().role == Role::Leader,
-            window_bytes: self.window.in_log(),
+            window_bytes: self.scheduler.bytes_in_log(),
             readiness: self.readiness(now),
             needs_scrub: self.repair_turn.needs_scrub(now),
             may_begin_repair: self.may_begin_repair(now),
         }
     }
 
-    /// Whether heavy callers must rest.
+    /// Whether writes wait for the window.
     #[must_use]
-    pub fn is_resting(&self) -> bool {
-        self.rests.next_end().is_some()
-    }
-
-    /// The number of writes that have got a better rank than their callers because they may release a lock.
-    #[must_use]
-    pub fn releases_promoted(&self) -> u64 {
-        self.ranks.releases_promoted
+    pub fn has_queued_writes(&self) -> bool {
+        self.scheduler.has_queued()
     }
 
     /// The driver's part of the node's status.

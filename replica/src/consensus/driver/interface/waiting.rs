@@ -14,6 +14,8 @@ pub struct WriteOutcome {
     pub revision: u64,
     /// The command's result.
     pub outcome: Outcome,
+    /// The work of applying the command beyond its size, or zero if this node has not measured it.
+    pub work: u64,
 }
 
 /// Called once with the result of a write. Must not block.

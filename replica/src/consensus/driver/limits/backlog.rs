@@ -6,7 +6,7 @@
 //!
 //! A follower reports the age of its backlog while that age exceeds a tolerance. The leader then
 //! pauses after each apply job, for a multiple of the time that the job took. Its clients wait longer
-//! for their responses, and admission (`admission.rs`) measures the lower rate.
+//! for their responses, and the scheduler measures the lower rate.
 //!
 //! The pauses are proportional to the leader's own work, so they hardly affect a leader that is not
 //! busy, and one slow follower cannot reduce its rate to less than a quarter

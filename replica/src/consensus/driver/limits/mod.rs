@@ -1,16 +1,12 @@
 //! The limits on what a leader accepts, and on the log and the history that a node keeps, and
 //! the settings that change them.
 
-pub(super) mod admission;
 pub(super) mod backlog;
 pub(super) mod batching;
 pub(super) mod compaction;
-pub(super) mod cost_limits;
 pub(super) mod log_purge;
 pub(super) mod log_retention;
 pub(super) mod quota;
-pub(super) mod ranks;
-pub(super) mod rests;
 mod revision_times;
+pub(super) mod scheduler;
 pub(super) mod settings;
-pub(super) mod window;

@@ -161,7 +161,12 @@ impl EarlyRenewals {
                 && is_stalled()
                 && let Some(waiter) = waiter.lock().take()
             {
-                waiter(Ok(WriteOutcome { index, revision, outcome: Outcome::LeaseKeptAlive { ttl_ms: lease.ttl_ms } }));
+                waiter(Ok(WriteOutcome {
+                    index,
+                    revision,
+                    outcome: Outcome::LeaseKeptAlive { ttl_ms: lease.ttl_ms },
+                    work: 0,
+                }));
             }
         }
     }

@@ -2,15 +2,14 @@
 //!
 //! All reasons to reject a write *before it enters the log* are checked here, in this order:
 //! whether this node is the leader, whether the command's format is in effect, whether there is
-//! space (`quota.rs`), and whether the write can complete in time (`admission.rs`,
-//! `cost_limits.rs`, `window.rs`, `rests.rs`). The Raft core decides last; a write that it rejects never enters
-//! the log either. A renewal of a lease neither waits nor is rejected because of the load.
+//! space (`quota.rs`), and whether the write can complete in time (`scheduler/`). The Raft core decides
+//! last; a write that it rejects never enters the log either. A renewal of a lease neither waits nor is
+//! rejected because of the load.
 
 pub(super) mod early_renewals;
 pub(super) mod forwarding;
 
-use super::limits::cost_limits::{Cost, CostLimits, LIMIT_TIME};
-use super::limits::ranks::Rank;
+use super::limits::scheduler::{Admitted, Cost, Demand, Offered};
 use super::{Driver, EntryWaiters, Host, ORPHAN_TIMEOUT, WriteRefusal, WriteRequest, WriteWaiter};
 use protocol::internal::CallerKey;
 use raft::{Event, Instant, LogIndex, LogPosition, ProposeError, Role, Term};
@@ -31,83 +30,48 @@ impl<H: Host> Driver<H> {
             return (request.waiter)(Err(refusal));
         }
         self.follow_wall_clock(now);
-        let cost = self.cost_limits.cost(now, &request.command);
-        let mut rank = caller.map_or(Rank::FIRST, |caller| self.ranks.record(now, caller, cost.weight()));
-        if let Some(caller) = caller.filter(|_| request.command.may_release()) {
-            rank = self.ranks.record_release(caller, cost.weight(), rank);
-        }
         if request.command.is_renewal() {
-            if self.ranks.must_yield(rank) && !self.window.admits_heavy_renewal() {
-                return self.held_renewals.push_back(request);
-            }
-            return self.add_to_batch(now, request, cost);
+            return self.add_to_batch(now, request, Cost::default());
         }
-        if !CostLimits::is_limited(cost) {
-            let bytes_ahead = self.cost_limits.bytes_ahead_of(rank);
-            if !self.admission.admits(now, bytes_ahead + cost.total()) {
-                return self.refuse_for_load(now, request);
-            }
-            let cost = cost.of_caller(now, self.ranks.must_rest(now, rank));
-            if bytes_ahead == 0 && self.window.admits(cost, self.ranks.must_yield(rank)) && self.rests.admits(now, cost)
-            {
-                return self.add_to_batch(now, request, cost);
-            }
-        }
-        match self.cost_limits.enqueue(now, rank, request) {
-            Some(request) => self.refuse_for_load(now, request),
-            None if CostLimits::is_limited(cost) => self.admit_queued(now),
-            // Only the end of an apply job or of a rest makes the window accept more.
-            None => {}
+        let (bytes, kind) = (request.command.bytes_len() as u64, request.command.work_kind().index());
+        match self.scheduler.offer(now, Demand { caller: caller.unwrap_or_default(), bytes, kind }, request) {
+            Offered::Admitted(admitted) => self.add_admitted(now, admitted),
+            Offered::Queued => {}
+            Offered::Refused(request) => self.refuse_for_load(now, request),
         }
     }
 
-    /// Admits the renewals that wait behind a flood of renewals, as far as the window allows, or all of them.
-    /// They are never refused for load, and all of them precede the next expiry.
-    pub(super) fn admit_renewals(&mut self, now: Instant, all: bool) {
-        while let Some(request) = self.held_renewals.pop_front_if(|_| all || self.window.admits_heavy_renewal()) {
-            let cost = self.cost_limits.cost(now, &request.command);
-            match self.check_write(&request.command) {
-                Ok(()) => self.add_to_batch(now, request, cost),
-                Err(refusal) => (request.waiter)(Err(refusal)),
-            }
-        }
-    }
-
-    /// Removes any write that waits outside the log.
-    pub(super) fn pop_queued(&mut self) -> Option<WriteRequest> {
-        self.cost_limits.pop().or_else(|| self.held_renewals.pop_front())
-    }
-
-    /// Admits queued writes while there is capacity. Rejects writes that have waited too long or
-    /// may no longer enter the log.
+    /// Admits queued writes while the window has room, and rejects those that may no longer enter the log.
     pub(super) fn admit_queued(&mut self, now: Instant) {
-        if !self.held_renewals.is_empty() {
-            // During a stall, nobody gains from a short log, and committed renewals get early responses.
-            self.admit_renewals(now, self.stall_begins().is_some_and(|begins| begins <= now));
+        if self.scheduler.has_queued() && self.node.status().role != Role::Leader {
+            let leader = self.node.status().leader;
+            self.scheduler.drain().into_iter().for_each(|it| (it.waiter)(Err(WriteRefusal::NotLeader { leader })));
         }
-        self.rests.forget_ended(now);
-        loop {
-            let Driver { cost_limits, admission, window, ranks, rests, .. } = self;
-            let limit_bytes = admission.capacity_in(LIMIT_TIME);
-            let admits = |rank, cost: Cost| {
-                window.admits(cost, ranks.must_yield(rank))
-                    && rests.admits(now, cost.of_caller(now, ranks.must_rest(now, rank)))
-                    && admission.admits(now, cost.total())
-            };
-            let Some((rank, request)) = cost_limits.next(now, limit_bytes, admits) else { break };
-            let cost = cost_limits.cost(now, &request.command).of_caller(now, ranks.must_rest(now, rank));
-            match self.check_write(&request.command) {
-                Ok(()) => self.add_to_batch(now, request, cost),
-                Err(refusal) => (request.waiter)(Err(refusal)),
+        while let Some(admitted) = self.scheduler.next(now) {
+            match self.check_write(&admitted.write.command) {
+                Ok(()) => self.add_admitted(now, admitted),
+                Err(refusal) => {
+                    self.scheduler.cancel(admitted.cost);
+                    (admitted.write.waiter)(Err(refusal));
+                }
             }
         }
-        let leads = self.node.status().role == Role::Leader;
-        while let Some(request) = if leads { self.cost_limits.overdue(now) } else { self.pop_queued() } {
-            match self.check_write(&request.command) {
-                Ok(()) => self.refuse_for_load(now, request),
-                Err(refusal) => (request.waiter)(Err(refusal)),
-            }
+    }
+
+    pub(super) fn refuse_overdue(&mut self, now: Instant) {
+        for request in self.scheduler.tick(now, self.commit_time(now, 1)) {
+            self.refuse_for_load(now, request);
         }
+    }
+
+    fn add_admitted(&mut self, now: Instant, Admitted { mut write, cost, correction }: Admitted<WriteRequest>) {
+        if let Some(correction) = correction {
+            let waiter = write.waiter;
+            write.waiter = Box::new(move |result| {
+                waiter(result.inspect(|applied| correction.record(applied.work)));
+            });
+        }
+        self.add_to_batch(now, write, cost);
     }
 
     /// Rejects a write that cannot complete in time, and occasionally logs whose write that was.
@@ -127,14 +91,14 @@ impl<H: Host> Driver<H> {
     /// because the follower that forwarded it would send it again.
     pub(super) fn begin_accepting(&mut self, term: Term) {
         assert!(self.batch.is_empty(), "{} commands of an earlier term wait in term {term}", self.batch.count());
-        while let Some(request) = self.pop_queued() {
+        for request in self.scheduler.drain() {
             (request.waiter)(Err(WriteRefusal::NotLeader { leader: None }));
         }
         self.incoming.begin_term(term);
     }
 
     /// Adds a write to the next entry.
-    fn add_to_batch(&mut self, now: Instant, request: WriteRequest, mut cost: Cost) {
+    fn add_to_batch(&mut self, now: Instant, request: WriteRequest, cost: Cost) {
         let WriteRequest { command, mut waiter, .. } = request;
         let bytes = command.bytes_len();
         // An entry is applied as a whole, so the values of all its commands are in memory together.
@@ -147,9 +111,6 @@ impl<H: Host> Driver<H> {
         if command.is_growth() {
             self.space.quota.add_usage(bytes as u64);
         }
-        self.window.on_appended(now, &mut cost);
-        self.admission.on_accepted(now, cost.total());
-        self.cost_limits.on_appended(cost);
         self.batch_cost += cost;
         self.batch_values_in_memory = self.batch_values_in_memory.saturating_add(command.values_in_memory());
         self.batch.append_encoded(&command);
@@ -175,13 +136,6 @@ impl<H: Host> Driver<H> {
         }
         self.check_format(command.format()).map_err(WriteRefusal::FormatPending)?;
         self.space.quota.refusal().filter(|_| command.is_growth()).map_or(Ok(()), Err)
-    }
-
-    /// Releases the capacity of accepted writes that this node will not report as applied.
-    fn release_capacity(&mut self, now: Instant, cost: Cost) {
-        self.admission.release_capacity(now, cost.total());
-        self.cost_limits.on_finished(cost);
-        self.window.on_finished(cost);
     }
 
     /// Proposes an internal command of the leader as a separate entry. Returns its position, or
@@ -259,7 +213,7 @@ impl<H: Host> Driver<H> {
         self.announce_waiting_followers(answer.as_ref().ok().map(|position| position.index));
         match answer {
             Ok(position) => {
-                self.forget_replaced(now, position.index);
+                self.forget_replaced(position.index);
                 self.proposed.push_back(EntryWaiters { position, proposed_at: now, waiters, repeatable, cost });
             }
             Err(error) => {
@@ -268,7 +222,7 @@ impl<H: Host> Driver<H> {
                     ProposeError::Transferring { target } => WriteRefusal::NotLeader { leader: Some(target) },
                     ProposeError::Overloaded => WriteRefusal::Overloaded,
                 };
-                self.release_capacity(now, cost);
+                self.scheduler.cancel(cost);
                 for waiter in waiters {
                     waiter(Err(refusal.clone()));
                 }
@@ -279,18 +233,18 @@ impl<H: Host> Driver<H> {
     /// A new entry is proposed at `index`, so anything that this node proposed there in an earlier
     /// term is gone from its log. Another node may still have that entry and commit it, so its
     /// outcome is unknown.
-    fn forget_replaced(&mut self, now: Instant, index: LogIndex) {
+    fn forget_replaced(&mut self, index: LogIndex) {
         while self.proposed.back().is_some_and(|entry| entry.position.index >= index) {
             let entry = self.proposed.pop_back().expect("the back was just looked at");
-            self.fail_as_unknown(now, entry);
+            self.fail_as_unknown(entry);
         }
     }
 
     /// A snapshot up to `index` has replaced entries that were waiting to be applied.
-    pub(super) fn forget_installed(&mut self, now: Instant, index: LogIndex) {
+    pub(super) fn forget_installed(&mut self, index: LogIndex) {
         while self.proposed.front().is_some_and(|entry| entry.position.index <= index) {
             let entry = self.proposed.pop_front().expect("the front was just looked at");
-            self.fail_as_unknown(now, entry);
+            self.fail_as_unknown(entry);
         }
     }
 
@@ -312,12 +266,12 @@ impl<H: Host> Driver<H> {
         }
         while self.proposed.front().is_some_and(|entry| now.since(entry.proposed_at) > ORPHAN_TIMEOUT) {
             let entry = self.proposed.pop_front().expect("the front was just looked at");
-            self.fail_as_unknown(now, entry);
+            self.fail_as_unknown(entry);
         }
     }
 
-    fn fail_as_unknown(&mut self, now: Instant, entry: EntryWaiters) {
-        self.release_capacity(now, entry.cost);
+    fn fail_as_unknown(&mut self, entry: EntryWaiters) {
+        self.scheduler.cancel(entry.cost);
         for waiter in entry.waiters {
             waiter(Err(WriteRefusal::OutcomeUnknown));
         }

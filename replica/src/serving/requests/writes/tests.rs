@@ -34,7 +34,7 @@ fn call() -> wire::SessionCall {
 
 /// The reply to an outcome at index 9, in a state at revision 40.
 fn reply(outcome: Outcome, asked: Asked) -> Response {
-    write_reply(WriteOutcome { index: raft::LogIndex(9), revision: 40, outcome }, asked)
+    write_reply(WriteOutcome { index: raft::LogIndex(9), revision: 40, outcome, work: 0 }, asked)
 }
 
 fn refusal(outcome: Outcome, asked: Asked) -> wire::Error {

@@ -37,7 +37,7 @@ impl PendingWrites {
             let Some(tag) = tag.filter(|tag| tag.process == self.process) else { continue };
             let Some(Pending { request, term, .. }) = self.lock().remove(&tag.number) else { continue };
             assert_eq!(term, entry.term, "{tag:?} was proposed in a term that it was not sent in");
-            (request.waiter)(Ok(WriteOutcome { index: entry.index, revision, outcome }));
+            (request.waiter)(Ok(WriteOutcome { index: entry.index, revision, outcome, work: 0 }));
         }
     }
 }

@@ -1,0 +1,207 @@
+//! Decides when a write enters the log: one fair queue in front of one window (`docs/decisions/0034-fairness.md`).
+//!
+//! All amounts are *work*, which is measured in bytes. The scheduler reads no clock and does no I/O.
+//!
+//! Invariants: the cost of an admitted write is subtracted exactly once. A write of any size enters the log when its
+//! turn has come. The writes of one connection stay in order.
+
+mod estimates;
+mod fair_queue;
+#[cfg(test)]
+mod tests;
+mod window;
+
+use estimates::{Correction, Estimates};
+use fair_queue::{FairQueue, QUANTUM};
+use protocol::internal::CallerKey;
+use raft::Instant;
+use std::ops::AddAssign;
+use std::time::Duration;
+use window::{Progress, Window};
+
+/// The work of any command in addition to its bytes.
+const COMMAND_WORK: u64 = 256;
+/// The queue is full when it holds the work of this time, which is less than half of a client's default timeout.
+const QUEUE_TIME: Duration = Duration::from_secs(2);
+/// The bounds of that work. The lower one accepts a burst on a slow cluster, and the upper one limits the memory.
+const QUEUE_WORK: (u64, u64) = (4 << 20, 64 << 20);
+
+/// What the scheduler has to know about a write.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Demand {
+    pub(crate) caller: CallerKey,
+    pub(crate) bytes: u64,
+    /// The kind of its work, if its size does not tell how much that is.
+    pub(crate) kind: Option<usize>,
+}
+
+impl Demand {
+    fn known(self) -> u64 {
+        self.bytes + COMMAND_WORK
+    }
+}
+
+/// The cost of one write, or of several.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Cost {
+    /// The work that follows from the sizes of the commands.
+    known: u64,
+    /// The estimated work of the commands in the window, and of those that have passed the full window.
+    in_window: u64,
+    passed: u64,
+    /// The progress when the last command has entered the log.
+    start: Option<Progress>,
+}
+
+impl Cost {
+    fn weight(self) -> u64 {
+        self.in_window + self.passed
+    }
+}
+
+impl AddAssign for Cost {
+    fn add_assign(&mut self, other: Cost) {
+        self.known += other.known;
+        self.in_window += other.in_window;
+        self.passed += other.passed;
+        self.start = other.start.or(self.start);
+    }
+}
+
+/// A write that enters the log now.
+pub(crate) struct Admitted<T> {
+    pub(crate) write: T,
+    /// It must be passed to [`Scheduler::finish`] or [`Scheduler::cancel`].
+    pub(crate) cost: Cost,
+    pub(crate) correction: Option<Correction>,
+}
+
+/// What has happened to a write that was offered.
+pub(crate) enum Offered<T> {
+    Admitted(Admitted<T>),
+    Queued,
+    Refused(T),
+}
+
+struct Waiting<T> {
+    write: T,
+    demand: Demand,
+    /// The value of [`Scheduler::served`] at its arrival.
+    served: u64,
+}
+
+pub(crate) struct Scheduler<T> {
+    queue: FairQueue<Waiting<T>>,
+    window: Window,
+    estimates: Estimates,
+    in_log: Cost,
+    /// The work that has left the queue. Writes age by this clock, on which one long delete makes none of them overdue.
+    served: u64,
+}
+
+impl<T> Scheduler<T> {
+    /// Takes the bounds of the window.
+    pub(crate) fn new(window_min: u64, window_max: u64) -> Scheduler<T> {
+        let window = Window::new(window_min, window_max);
+        Scheduler {
+            queue: FairQueue::new(),
+            window,
+            estimates: Estimates::default(),
+            in_log: Cost::default(),
+            served: 0,
+        }
+    }
+
+    pub(crate) fn offer(&mut self, now: Instant, demand: Demand, write: T) -> Offered<T> {
+        let (weight, size) = (weight(&self.estimates, demand), self.window.size());
+        if !self.has_queued() && self.in_log.in_window < size {
+            return Offered::Admitted(self.admit(now, demand, write, Cost { in_window: weight, ..Cost::default() }));
+        }
+        let limit = self.queue_limit();
+        let (queued, share) = self.queue.standing(demand.caller, limit);
+        // As in FQ-CoDel, a caller without a backlog goes first. The bound keeps a crowd of them from starving others.
+        if queued == 0 && self.in_log.passed + weight <= QUANTUM.min(size) {
+            return Offered::Admitted(self.admit(now, demand, write, Cost { passed: weight, ..Cost::default() }));
+        }
+        if self.queue.weight() >= if queued > share { limit } else { 2 * QUEUE_WORK.1 } {
+            return Offered::Refused(write);
+        }
+        // Estimates may still change, so they refuse nobody.
+        self.queue.push(demand.caller, demand.known(), Waiting { write, demand, served: self.served });
+        Offered::Queued
+    }
+
+    /// Returns the write whose turn it is, if the window has room.
+    pub(crate) fn next(&mut self, now: Instant) -> Option<Admitted<T>> {
+        if !self.has_queued() || self.in_log.in_window >= self.window.size() {
+            return None;
+        }
+        // An estimate may stem from one huge delete, for which no later write should wait that long.
+        let limit = self.queue_limit();
+        let (weight, Waiting { write, demand, .. }) = self.queue.pop(|waiting| {
+            let weight = weight(&self.estimates, waiting.demand);
+            (weight.min(limit.max(waiting.demand.known())), (weight, waiting))
+        })?;
+        self.served += weight.min(limit);
+        Some(self.admit(now, demand, write, Cost { in_window: weight, ..Cost::default() }))
+    }
+
+    /// Records that writes were applied, and their work beyond their sizes.
+    pub(crate) fn finish(&mut self, now: Instant, cost: Cost, work: u64) {
+        self.cancel(cost);
+        if let Some(start) = cost.start {
+            // Such work does not cross the links, so it widens the window only if writes wait because of it.
+            self.window.finish(now, start, cost.known + if self.has_queued() { work } else { 0 });
+        }
+    }
+
+    /// Records that admitted writes will not be reported as applied.
+    pub(crate) fn cancel(&mut self, cost: Cost) {
+        let subtract = |total: u64, part| total.checked_sub(part).expect("a cost is subtracted only once");
+        self.in_log.known = subtract(self.in_log.known, cost.known);
+        self.in_log.in_window = subtract(self.in_log.in_window, cost.in_window);
+        self.in_log.passed = subtract(self.in_log.passed, cost.passed);
+    }
+
+    /// Must be called regularly, with the commit time of the probes. Returns the writes that have waited too long.
+    pub(crate) fn tick(&mut self, now: Instant, commit_time: Option<Duration>) -> Vec<T> {
+        commit_time.inspect(|time| self.window.follow_commit_time(now, *time));
+        self.estimates.forget_unused(now);
+        self.remove_older_than(self.served.saturating_sub(2 * self.queue_limit()))
+    }
+
+    /// Removes all waiting writes.
+    pub(crate) fn drain(&mut self) -> Vec<T> {
+        if self.has_queued() { self.remove_older_than(u64::MAX) } else { Vec::new() }
+    }
+
+    pub(crate) fn has_queued(&self) -> bool {
+        self.queue.weight() > 0
+    }
+
+    /// Returns about how many bytes of writes are in the log.
+    pub(crate) fn bytes_in_log(&self) -> u64 {
+        self.in_log.known
+    }
+
+    fn remove_older_than(&mut self, served: u64) -> Vec<T> {
+        let mut removed = Vec::new();
+        self.queue.remove_while(&|waiting| waiting.served < served, &mut removed);
+        removed.into_iter().map(|waiting| waiting.write).collect()
+    }
+
+    fn queue_limit(&self) -> u64 {
+        self.window.work_in(QUEUE_TIME).clamp(QUEUE_WORK.0, QUEUE_WORK.1)
+    }
+
+    fn admit(&mut self, now: Instant, demand: Demand, write: T, mut cost: Cost) -> Admitted<T> {
+        cost.known = demand.known();
+        cost.start = Some(self.window.start(now, self.in_log.weight(), cost.weight()));
+        self.in_log += cost;
+        Admitted { write, cost, correction: demand.kind.map(|kind| self.estimates.start(now, demand.caller, kind)) }
+    }
+}
+
+fn weight(estimates: &Estimates, demand: Demand) -> u64 {
+    demand.known() + demand.kind.map_or(0, |kind| estimates.of(demand.caller, kind))
+}
