@@ -35,6 +35,8 @@ struct History {
     samples: VecDeque<Sample>,
     /// When the link was last connected or disconnected.
     changed_at: Instant,
+    /// When a connection was last unusable. The samples of the tunnel that replaces it must not hide that.
+    unusable_at: Option<Instant>,
     latest: LinkInUse,
 }
 
@@ -50,6 +52,7 @@ impl Quality {
         Quality(Mutex::new(History {
             samples: VecDeque::new(),
             changed_at: Instant::now(),
+            unusable_at: None,
             latest: LinkInUse::default(),
         }))
     }
@@ -72,7 +75,9 @@ impl Quality {
     pub(super) async fn until_unusable(&self) {
         loop {
             tokio::time::sleep(SAMPLE_INTERVAL / 4).await;
-            if self.0.lock().is_unusable() {
+            let mut history = self.0.lock();
+            if history.is_unusable() {
+                history.unusable_at = Some(Instant::now());
                 return;
             }
         }
@@ -108,7 +113,7 @@ impl History {
     }
 
     fn judge(&mut self, now: Instant) {
-        let History { samples, latest, .. } = self;
+        let History { samples, latest, unusable_at, .. } = self;
         samples.retain(|sample| now.duration_since(sample.at) <= WINDOW);
         let sent: u64 = samples.iter().map(|sample| sample.sent_packets).sum();
         let lost: u64 = samples.iter().map(|sample| sample.lost_packets).sum();
@@ -118,6 +123,7 @@ impl History {
         };
         latest.is_lossy = latest.loss_per_mille >= (10 * LOSS_PERCENT_MIN) >> u8::from(latest.is_lossy)
             && is_frequent(|sample| sample.lost_packets > 0, latest.is_lossy);
+        latest.is_lossy |= unusable_at.is_some_and(|at| now.duration_since(at) <= WINDOW);
         latest.is_congested = is_frequent(|sample| sample.is_congested, latest.is_congested);
     }
 }
@@ -170,5 +176,18 @@ mod tests {
         assert!(!is_lossy_after(&[7; 20]));
         assert!(is_lossy_after(&[[25; 20], [7; 20]].concat()));
         assert!(!is_lossy_after(&[[25; 10], [0; 10]].concat()));
+    }
+
+    #[tokio::test]
+    async fn a_link_that_leaves_udp_counts_as_lossy_at_once() {
+        let quality = Quality::new();
+        let at = Instant::now() + Duration::from_millis(1);
+        let sample = |_| Sample { at, sent_packets: 100, lost_packets: 60, is_congested: false };
+        quality.0.lock().samples.extend((0..UNUSABLE_SAMPLES_MIN).map(sample));
+        quality.until_unusable().await;
+        assert!(quality.report().is_lossy);
+        let mut history = quality.0.lock();
+        history.judge(at + 2 * WINDOW);
+        assert!(!history.latest.is_lossy);
     }
 }
