@@ -119,13 +119,22 @@ async fn a_renewal_that_waits_for_the_disk_does_not_stop_the_driver() {
     let mut cluster = bed.start(3).await;
     let sick = cluster.agreed_leader().await;
     let client = cluster.client_at(sick);
-    let lease = client.create_lease(NewLease::new(Duration::from_secs(600))).await.unwrap().id;
-    // After two flushes, the lease is only in a table.
+    client.put(("cold", random_value(100_000))).await.unwrap();
+    // These leases fill many blocks, so that nothing else reads the block of the one in the middle.
+    let grant = |id| client.create_lease(NewLease::new(Duration::from_secs(600)).with_id(id));
+    futures_util::future::try_join_all((1..=2000).map(grant)).await.unwrap();
+    // The flushes move them from the memory to a table.
     for _ in 0..2 {
         write_history(&mut cluster).await;
     }
     let _fault = cluster.nodes[sick].machine().disk_fault(&json!({"call": "read", "path": "sst$", "hang": true}));
-    let renewal = tokio::spawn(async move { client.keep_lease_alive(lease).await });
+    // The put stalls the apply thread, which has to read the previous value.
+    let _put = cluster.spawn("raftkv-cli put cold new", "put.log");
+    let other = &cluster.nodes[(sick + 1) % 3];
+    cluster
+        .until(&format!("raftkv-cli get cold --level stale --endpoints {} | grep -x new", other.client_address()))
+        .await;
+    let renewal = tokio::spawn(async move { client.keep_lease_alive(1000).await });
     names(&cluster, sick, "unfit", sick).await;
     let alive = request(&cluster, &cluster.nodes[sick], Request::get("/livez").body(Body::empty()).unwrap()).await;
     assert_eq!(alive.status, StatusCode::OK);
