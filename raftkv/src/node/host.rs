@@ -27,7 +27,7 @@ use raft::{
 };
 use replica::internal::data_loss::RepairMarker;
 use replica::internal::driver::{ApplyEntries, ApplyJob, Host, Input, Measurements, PersistJob, ReadWaiter};
-use replica::internal::driver::{EarlyRenewals, Readiness, renewable_lease};
+use replica::internal::driver::{EarlyRenewals, Readiness};
 use replica::internal::failure::NodeFailure;
 use replica::internal::linked_members::{LinkedMembers, REMOVED_LINK_GRACE};
 use replica::internal::marker::InstallIntent;
@@ -134,7 +134,7 @@ impl Host for ThreadHost {
 
     fn answer_renewals(&mut self, renewals: EarlyRenewals) {
         let reader = self.shared.reader();
-        self.reads.send(vec![Box::new(move |_| renewals.answer(|id, user| renewable_lease(&reader, id, user)))]);
+        self.reads.send(vec![Box::new(move |_| renewals.answer(&reader))]);
     }
 
     fn measured(&mut self, measurements: Measurements) {

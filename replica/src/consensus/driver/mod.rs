@@ -52,7 +52,7 @@ pub use membership::{
     ChangeBusy, ChangeRefusal, ChangeReport, ChangeRequest, ChangeWaiter, MemberEdit, NewMember, Quorum,
     TransferRefusal, TransferWaiter,
 };
-pub use writes::early_renewals::{EarlyRenewals, renewable_lease};
+pub use writes::early_renewals::EarlyRenewals;
 pub use writes::forwarding::PendingWrites;
 
 use audit::votes::Votes;

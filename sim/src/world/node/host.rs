@@ -10,7 +10,7 @@ use raft::{
 };
 use replica::internal::audit::OwnKey;
 use replica::internal::data_loss::RepairMarker;
-use replica::internal::driver::{ApplyJob, EarlyRenewals, Host, Measurements, PersistJob, ReadWaiter, renewable_lease};
+use replica::internal::driver::{ApplyJob, EarlyRenewals, Host, Measurements, PersistJob, ReadWaiter};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
@@ -201,7 +201,7 @@ impl Host for SimHost {
     fn answer_renewals(&mut self, renewals: EarlyRenewals) {
         let Some(reader) = self.0.reader.borrow().clone() else { return };
         self.request(HostRequest::LeaseRead);
-        self.serve(vec![Box::new(move |_| renewals.answer(|id, user| renewable_lease(&reader, id, user)))]);
+        self.serve(vec![Box::new(move |_| renewals.answer(&reader))]);
     }
 
     fn repaired(&mut self) {

@@ -41,7 +41,7 @@ use crate::state::tables::usage::Usage;
 use crate::state::work::rows_of;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
-use raft::LogPosition;
+use raft::{LogIndex, LogPosition};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -322,6 +322,18 @@ impl<E: Engine> StateReader<E> {
         let row_key = lease::lease_row(id);
         let row = self.engine().load(Table::Meta, &row_key)?;
         Ok(row.map(|row| lease::decode_status(&row_key, &row)).transpose()?)
+    }
+
+    /// Whether a lease does not exist in a state before this entry. If `may_assign_ids`, it must also be certain that
+    /// the entries in between do not choose its ID for a new lease.
+    #[doc(hidden)]
+    pub fn lacks_lease_before(&self, id: u64, entry: LogIndex, may_assign_ids: bool) -> Result<bool, ReadError> {
+        let snapshot = self.engine().snapshot();
+        let applied = progress(snapshot.load(Table::Meta, meta::PROGRESS)?.as_ref())?.applied.index;
+        let next = snapshot.load(Table::Meta, lease::NEXT)?.map_or(Ok(0), |row| meta::decode_u64(lease::NEXT, &row))?;
+        // IDs are assigned in order, and neither the leases nor the unapplied commands number billions.
+        let is_upcoming = may_assign_ids && id.checked_sub(next).is_some_and(|ahead| u32::try_from(ahead).is_ok());
+        Ok(applied < entry && !is_upcoming && snapshot.load(Table::Meta, &lease::lease_row(id))?.is_none())
     }
 
     /// Returns up to `limit` leases in the order of their IDs, starting after `after`.

@@ -4,7 +4,8 @@
 //! gives up its lock, or does not send the next renewal. The outcome of a committed renewal is already
 //! determined, and the leader can predict it from the applied state if no committed entry that is still
 //! unapplied can end the lease or take away the permission to renew it. These entries are the *hazards*.
-//! Whenever there is a doubt, the renewal waits until it is applied.
+//! Whenever there is a doubt, the renewal waits until it is applied. A lease that no longer exists gets an early
+//! response too, because a stream of renewals sends its responses in order.
 //!
 //! The state that the leader reads may include any entry of the current apply job, because the apply thread keeps
 //! running. Hazards therefore count even if they follow the renewal. Another thread does the reading, because the
@@ -18,7 +19,7 @@ use parking_lot::Mutex;
 use raft::{Entry, EntryKind, Instant, LogIndex, LogPosition, LogRange};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
-use storage::internal::{BatchDecoder, BatchItem, Command, Outcome, named_leases};
+use storage::internal::{BatchDecoder, BatchItem, Command, LeaseBinding, Outcome, Put, named_leases};
 use storage::state::{AuditRecord, Engine, LeaseStatus, Right, StateReader};
 
 /// An early response checks the permissions for a lease's keys only up to this total size.
@@ -43,6 +44,7 @@ pub(in crate::consensus::driver) struct Renewals {
 pub struct EarlyRenewals {
     candidates: Vec<Candidate>,
     expiry_ms: u64,
+    may_assign_ids: bool,
     stall: Weak<()>,
 }
 
@@ -65,6 +67,8 @@ struct Hazards {
     attaching: BTreeMap<u64, BTreeSet<Option<String>>>,
     /// The latest cluster time at which leases expire.
     expiry_ms: u64,
+    /// Whether a command may create a lease whose ID the state machine chooses.
+    may_assign_ids: bool,
     /// It is dropped before the state can get an entry that was not examined.
     stall: Arc<()>,
 }
@@ -122,6 +126,12 @@ impl Hazards {
     }
 
     fn examine_command(&mut self, BatchItem { user, command, .. }: &BatchItem<'_>, time_ms: u64) {
+        self.may_assign_ids |= matches!(
+            command,
+            Command::GrantLease { id: 0, .. }
+                | Command::Transaction { .. }
+                | Command::Put(Put { lease: LeaseBinding::TimeToLive { .. }, .. })
+        );
         match command {
             Command::RevokeLease { id } | Command::GrantLease { id, .. } => drop(self.replaced.insert(*id)),
             Command::Expire { .. } => self.expiry_ms = self.expiry_ms.max(time_ms),
@@ -150,37 +160,43 @@ impl Hazards {
 }
 
 impl EarlyRenewals {
-    /// Responds to the renewals that certainly succeed. `read` calls [`renewable_lease`] with the current state.
-    pub fn answer(self, read: impl Fn(u64, Option<&str>) -> Option<(LeaseStatus, u64)>) {
+    /// Responds to the renewals whose outcome is certain in the current state.
+    pub fn answer(self, reader: &StateReader<impl Engine>) {
         let is_stalled = || self.stall.strong_count() > 0;
-        for Candidate { index, id, user, waiter } in self.candidates.into_iter().take_while(|_| is_stalled()) {
-            // The lease of a single key ends with any write to that key.
-            if let Some((lease, revision)) = read(id, user.as_deref())
-                && !lease.of_one_key
-                && lease.ends_at_ms > self.expiry_ms
+        for candidate in self.candidates.iter().take_while(|_| is_stalled()) {
+            if let Some((outcome, revision)) = self.predict(reader, candidate)
                 && is_stalled()
-                && let Some(waiter) = waiter.lock().take()
+                && let Some(waiter) = candidate.waiter.lock().take()
             {
-                waiter(Ok(WriteOutcome {
-                    index,
-                    revision,
-                    outcome: Outcome::LeaseKeptAlive { ttl_ms: lease.ttl_ms },
-                    work: 0,
-                }));
+                waiter(Ok(WriteOutcome { index: candidate.index, revision, outcome, work: 0 }));
             }
         }
+    }
+
+    fn predict(&self, reader: &StateReader<impl Engine>, candidate: &Candidate) -> Option<(Outcome, u64)> {
+        let &Candidate { index, id, ref user, .. } = candidate;
+        let access = reader.access();
+        if access.is_on() {
+            access.may_ask(user.as_deref()?).ok()?;
+        }
+        let Some((lease, revision)) = renewable_lease(reader, id, user.as_deref()) else {
+            let is_unknown = reader.lacks_lease_before(id, index, self.may_assign_ids).ok()?;
+            return is_unknown.then(|| (Outcome::LeaseUnknown { id }, reader.revision()));
+        };
+        // The lease of a single key ends with any write to that key.
+        let is_kept = !lease.of_one_key && lease.ends_at_ms > self.expiry_ms;
+        is_kept.then_some((Outcome::LeaseKeptAlive { ttl_ms: lease.ttl_ms }, revision))
     }
 }
 
 /// Returns a lease that this user may renew in this state, and the revision of the state. Returns `None`
 /// if that cannot be determined cheaply.
-pub fn renewable_lease(reader: &StateReader<impl Engine>, id: u64, user: Option<&str>) -> Option<(LeaseStatus, u64)> {
+fn renewable_lease(reader: &StateReader<impl Engine>, id: u64, user: Option<&str>) -> Option<(LeaseStatus, u64)> {
     let access = reader.access();
     if !access.is_on() || access.is_root(user?) {
         return Some((reader.lease(id).ok()??, reader.revision()));
     }
     let (user, lease) = (user?, reader.lease_with_keys(id, KEYS_BYTES_MAX).ok()??);
-    access.may_ask(user).ok()?;
     lease.keys?.iter().try_for_each(|key| access.may_use(user, Right::Write, key)).ok()?;
     Some((lease.status, lease.revision))
 }
@@ -229,8 +245,9 @@ impl<H: Host> Driver<H> {
             }
         }
         if !candidates.is_empty() {
-            let (expiry_ms, stall) = (hazards.expiry_ms, Arc::downgrade(&hazards.stall));
-            self.host.answer_renewals(EarlyRenewals { candidates, expiry_ms, stall });
+            let Hazards { expiry_ms, may_assign_ids, .. } = *hazards;
+            let stall = Arc::downgrade(&hazards.stall);
+            self.host.answer_renewals(EarlyRenewals { candidates, expiry_ms, may_assign_ids, stall });
         }
     }
 }
