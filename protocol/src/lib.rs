@@ -7,7 +7,6 @@
 
 mod access_limits;
 pub mod audit;
-mod call_error;
 mod error_reason;
 mod formats;
 mod health;
@@ -19,11 +18,12 @@ pub mod proto;
 mod request;
 mod session;
 mod settings;
+mod sharing;
 
-pub use call_error::CallError;
 pub use error_reason::ErrorReason;
 pub use peer::reception::Reception;
 pub use peer::{InboundPermit, PeerSet, Verdict};
+pub use request::call_error::CallError;
 pub use request::{Request, Response};
 
 /// What the other crates of raftkv need, but users do not. It may change in any release.
@@ -36,7 +36,7 @@ pub mod internal {
     pub use crate::proto::packages::control::v1 as control;
     pub use crate::proto::packages::operations::v1 as operations;
     pub use crate::proto::packages::replica;
-    pub use crate::request::source::{CallerKey, Source};
+    pub use crate::sharing::source::{CallerKey, Source};
 
     pub mod access_limits {
         pub use crate::access_limits::*;
@@ -64,5 +64,9 @@ pub mod internal {
 
     pub mod settings {
         pub use crate::settings::*;
+    }
+
+    pub mod sharing {
+        pub use crate::sharing::*;
     }
 }

@@ -165,6 +165,7 @@ pub const SOMETIMES: &[&str] = &[
     "watch: event delivered",
     "watch: event delivered with its previous value",
     "watch: read from disk",
+    "watch: waited for memory",
     "watch: progress notification sent",
     "watch: a progress request was answered",
     "watch: an invalid progress notification was withheld",

@@ -95,6 +95,8 @@ pub struct Settings {
     pub gets_per_shortage: Option<u64>,
     /// The limit on the watches of a node, without the reserve.
     pub watches_max: usize,
+    /// The same for the bytes of the events that watchers have not read.
+    pub(crate) event_bytes_max: usize,
     /// The limits on requests.
     pub limits: RequestLimits,
     /// The most keys that one request may delete.
@@ -181,6 +183,7 @@ impl Settings {
                 expired_keys_max: *random.pick(&[1, 10_000]),
                 window_bytes_min: *random.pick(&[1, 256 << 10]),
                 window_bytes_max: *random.pick(&[300, 2_000, 17 << 20]),
+                queue_bytes_max: 128 << 20,
                 stall_time: Duration::from_micros(*random.pick(&[20, 500, 100_000])),
                 senders_max: *random.pick(&[1, 4096, 4096, 4096]),
                 declined_max: *random.pick(&[1, 4096]),
@@ -203,6 +206,7 @@ impl Settings {
             drain_max: *random.pick(&[1, 16, 4096]),
             network: Settings::draw_network(random, &faults),
             faults,
+            event_bytes_max: *random.pick(&[1, 2_000, 16 << 20]),
         }
     }
 

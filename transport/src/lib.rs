@@ -50,10 +50,9 @@ pub use rustls::NamedGroup;
 /// What the other crates of raftkv need, but users do not. It may change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::client::activity::{Activity, InProgress};
     pub use crate::client::renewal::Renewal;
     pub use crate::client::requests::value_bytes;
-    pub use crate::client::sharing::activity::{Activity, InProgress};
-    pub use crate::client::sharing::budget::{Budget, Reservation, keeping};
     pub use crate::quic::https::https_config_of;
     pub use crate::quic::link_check::check_link;
     pub use crate::quic::log_limit::LogLimit;

@@ -1,6 +1,6 @@
 //! The requests that have a single response, and their responses.
 
-pub(crate) mod source;
+pub(crate) mod call_error;
 
 use crate::proto::client as wire;
 

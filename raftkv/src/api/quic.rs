@@ -5,19 +5,20 @@ use crate::node::certificates::clients::ClientCertificates;
 use crate::node::peers::commit_notifications::CommitNotifications;
 use crate::node::watch_event::SharedEvent;
 use crate::service::gate::{Api, Caller, Gate, Intent, Principal, Refusal, ScanSink};
+use crate::service::sharing::connections::Connections;
 use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
 use protocol::internal::Source;
 use protocol::internal::maintenance::MaintenanceRequest;
+use protocol::internal::sharing::{Ledger, Reservation};
 use replica::internal::members::Members;
 use replica::internal::service::{Answer, Interest};
-use replica::internal::shares::Holder;
 use replica::internal::watch::WatchSink;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Instant;
-use transport::internal::{Activity, Budget};
+use transport::internal::Activity;
 use transport::proto::admin;
 use transport::proto::client as wire;
 use transport::{
@@ -30,6 +31,8 @@ pub(crate) struct QuicApi {
     pub(crate) gate: Arc<Gate>,
     /// The entrance for requests that other members forward from their HTTPS ports.
     pub(crate) forwarded: Arc<Gate>,
+    pub(crate) connections: Arc<Connections>,
+    pub(crate) unread_bytes: Arc<AtomicUsize>,
     pub(crate) commit_notifications: CommitNotifications,
     pub(crate) clients: Arc<ClientCertificates>,
     pub(crate) maintenance: Arc<Maintenance>,
@@ -81,17 +84,14 @@ impl ClientService for QuicApi {
         activity: &Activity,
     ) -> Result<Box<dyn Send>, String> {
         if client.node_id().is_none() {
-            self.gate.accounts.connect(source).map_err(|refused| refused.to_string())?;
+            self.gate.connect(source)?;
         }
-        let address = source.address().expect("a connection has an address").ip();
-        let holder = Holder::at(source.name().cloned(), address);
-        let slot = self.gate.shared_limits().native_connections.admit(holder, activity, &mut None);
+        let slot = self.connections.admit(source, activity, &mut None);
         Ok(Box::new(slot.map_err(|used_up| used_up.to_string())?))
     }
 
-    fn memory(&self) -> Option<(Budget, Arc<AtomicUsize>)> {
-        let memory = self.gate.memory();
-        Some((memory.requests.clone(), memory.quic_responses.clone()))
+    fn memory(&self) -> Option<(Arc<Ledger>, Arc<AtomicUsize>)> {
+        Some((self.gate.ledger().clone(), self.unread_bytes.clone()))
     }
 
     fn relay_target(&self, address: &str) -> Option<String> {
@@ -180,8 +180,8 @@ impl Answer for QuicAnswer {
         self.0.answer(response);
     }
 
-    fn send_holding(self, response: Response, _until_encoded: Box<dyn Send>, until_sent: Box<dyn Send>) {
-        self.0.answer_holding(response, until_sent);
+    fn send_holding(self, response: Response, memory: Reservation) {
+        self.0.answer_holding(response, Box::new(memory));
     }
 
     fn interest(&self) -> Interest {
@@ -217,9 +217,10 @@ impl WatchSink<SharedEvent> for WatchResponder {
         events: impl Iterator<Item = &'e SharedEvent> + Clone,
         with_previous: bool,
         is_part: bool,
+        memory: Reservation,
     ) -> WatchFrame {
         let encode = if is_part { WatchResponder::part } else { WatchResponder::reply };
-        encode(self, through, events.map(SharedEvent::native), with_previous)
+        encode(self, through, events.map(SharedEvent::native), with_previous).holding(memory)
     }
 
     fn send(&mut self, frame: WatchFrame) -> impl Future<Output = Result<(), AnswerClosed>> + Send {

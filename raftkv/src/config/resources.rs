@@ -60,18 +60,16 @@ pub(crate) struct MemoryPlan {
     pub(crate) block_cache: usize,
     /// The size of each of the two write buffers.
     pub(crate) write_buffer: usize,
-    /// What a caller that is alone gets of the budget for requests, and of each budget for responses.
+    /// The most bytes of unread native responses, and of unprocessed messages from a peer.
     pub(crate) in_flight: usize,
     /// The most bytes of writes in the log that are not applied yet.
     pub(crate) window: usize,
     /// The size of the recent events that all watches share.
     pub(crate) watch_events: usize,
-    /// The numbers of concurrent scans in key order, of other scans, and of password hashes.
-    pub(crate) scans: usize,
-    pub(crate) sorted_scans: usize,
-    pub(crate) password_hashes: usize,
-    /// The budget for messages that are read ahead on gRPC streams.
-    pub(crate) read_ahead: usize,
+    /// The most bytes of writes that wait for the log.
+    pub(crate) write_queue: usize,
+    /// The memory from which the limits of the ledger follow.
+    pub(crate) shared: usize,
 }
 
 impl ResourcesConfig {
@@ -113,11 +111,8 @@ impl MemoryPlan {
             in_flight: usual / 16,
             window: (usual / 32).min(WINDOW_BYTES_MAX),
             watch_events: (usual / 32).min(16 << 20),
-            // A scan in key order holds up to 2 MiB, another scan up to 64 MiB, and a hash 46 MiB.
-            scans: (usual >> 23).min(128),
-            sorted_scans: (usual >> 28).clamp(1, 8),
-            password_hashes: (usual >> 29).clamp(1, 2),
-            read_ahead: usual / 64,
+            write_queue: (usual / 8).min(128 << 20),
+            shared: usual,
         }
     }
 
@@ -198,7 +193,7 @@ mod tests {
             let plan = MemoryPlan::new(memory_mib, &storage);
             let bytes_max = if memory_mib <= MEMORY_MIB_SMALL { plan.total / 3 * 2 } else { plan.total / 4 * 3 };
             let storage_bytes = plan.block_cache + 2 * plan.write_buffer;
-            let buffers = 3 * plan.in_flight + plan.window + plan.watch_events + plan.read_ahead;
+            let buffers = 3 * plan.in_flight + plan.window + plan.watch_events + plan.write_queue;
             assert!(storage_bytes + buffers < bytes_max, "{plan:?}");
             assert_eq!(storage.block_cache_mib == 1024, memory_mib == 4096);
         }

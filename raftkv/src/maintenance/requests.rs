@@ -125,7 +125,7 @@ impl Maintenance {
             }
             Operate::Settings(_) => ticket.settings().encode_to_vec(),
             Operate::LogLevel(change) => crate::log_output::level::change(change)?.encode_to_vec(),
-            Operate::Quotas(_) => node.accounts.quotas().encode_to_vec(),
+            Operate::Quotas(_) => node.quotas().encode_to_vec(),
             Operate::Load(_) => node.measure_load().await.encode_to_vec(),
             Operate::Folders(request) => ticket.folders(&request).await?.encode_to_vec(),
             Operate::Diagnose(_) => self.diagnostics.diagnose(ticket, &self.configuration).await.encode_to_vec(),
@@ -146,7 +146,7 @@ impl Maintenance {
                 Vec::new()
             }
             Operate::CheckWrites(request) => {
-                let quotas = node.accounts.quotas().quotas;
+                let quotas = node.quotas().quotas;
                 undo::check_writes(&self.executor.service, ticket.admitted.requester(), request, quotas)
                     .await?
                     .encode_to_vec()

@@ -25,10 +25,9 @@ use crate::service::host::ServerHost;
 use crate::service::local_node::LocalNode;
 use crate::service::records::RequestTimes;
 use crate::service::settings::LiveSettings;
-use crate::service::sharing::accounts::Accounts;
-use crate::service::sharing::limits::SharedLimits;
 use crate::service::sharing::load::LoadMeter;
-use crate::service::sharing::memory::Memory;
+use crate::service::sharing::pressure::Pressure;
+use protocol::internal::sharing::{Ledger, Plan, Resource};
 use raft::{Changed, NodeId};
 use replica::internal::directory::MemberDirectory;
 use replica::internal::members::Members;
@@ -84,7 +83,9 @@ impl Handles {
             reads.clone(),
             recovered.shared.clone(),
         ));
-        let memory = Memory::new(memory);
+        let descriptors = Descriptors::of_process(&config.storage).api_connections;
+        let limits = Plan::of(memory.shared).within(Resource::HttpsConnections, descriptors);
+        let pressure = Pressure::new(memory.kernel_limit);
         let node = Arc::new(LocalNode {
             inbox,
             reads,
@@ -99,7 +100,7 @@ impl Handles {
             clients: Arc::new(ClientCertificates::new(recovered.shared.clone(), access_log.clone())),
             access_log,
             times: RequestTimes::new(),
-            watches: Arc::new(new_hub(&recovered.shared, memory.plan.watch_events)),
+            watches: Arc::new(new_hub(&recovered.shared, memory.watch_events)),
             applied: Arc::new(AppliedEntries::new(recovered.shared.clone())),
             members,
             removal,
@@ -107,14 +108,15 @@ impl Handles {
             reporter,
             failures,
             settings: LiveSettings { file: config.file_settings(), state: recovered.shared.clone() },
-            limits: SharedLimits::new(Descriptors::of_process(&config.storage).api_connections, &memory),
+            ledger: Arc::new(Ledger::new(limits, pressure.clone())),
+            pressure,
+            quic_responses: Arc::default(),
             memory,
-            accounts: Arc::new(Accounts::new(recovered.shared.clone())),
             load: LoadMeter::default(),
             runtime: tokio::runtime::Handle::current(),
         });
         let service = Service::new(config.requests(), Arc::new(ServerHost::new(config, node.clone())))
-            .with_capacity(node.memory.plan.capacity(config.api.delete_keys_max));
+            .with_capacity(node.memory.capacity(config.api.delete_keys_max));
         let executor = Executor::new(service, node.clone(), certificates.credentials().clone());
         let health = Arc::new(Health::new(node, metrics.clone(), recovered.disk.clone()));
         Handles {

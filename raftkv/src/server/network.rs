@@ -15,8 +15,10 @@ use crate::node::peers::snapshots::LocalSnapshots;
 use crate::node::threads::driver::DriverThread;
 use crate::service::executor::Executor;
 use crate::service::gate::Gate;
+use crate::service::sharing::connections::Connections;
 use futures_util::future::{FutureExt, pending};
 use proof::SignedVote;
+use protocol::internal::sharing::Resource;
 use replica::internal::driver::Input;
 use replica::internal::error::StartError;
 use replica::internal::members::MemberView;
@@ -75,7 +77,7 @@ pub(super) async fn listen(
 ) -> Result<(Listeners, Arc<Maintenance>), StartError> {
     let node = handles.node();
     // Native clients keep the lower limit, because they split a large delete into steps.
-    let api_service = handles.executor.service.with_delete_keys_max(config.api.delete_keys_within(&node.memory.plan));
+    let api_service = handles.executor.service.with_delete_keys_max(config.api.delete_keys_within(&node.memory));
     let api_gate = Gate::new(Executor::new(api_service, node.clone(), handles.credentials().clone()));
     let grpc = config.api.etcd_metrics.then(Arc::<GrpcMetrics>::default);
     let diagnostics = Arc::new(Diagnostics {
@@ -89,6 +91,8 @@ pub(super) async fn listen(
     });
     let maintenance = Arc::new(Maintenance::new(handles.executor.clone(), recovered, diagnostics, config));
     let quic = QuicApi {
+        connections: Connections::new(node.ledger.clone(), Resource::NativeConnections),
+        unread_bytes: node.quic_responses.clone(),
         gate: maintenance.gate.clone(),
         forwarded: api_gate.clone(),
         commit_notifications: handles.commit_notifications.clone(),
@@ -194,7 +198,7 @@ fn start_links(
         format_max: config.node.format_max,
         agent: agent(),
         credentials: handles.credentials().clone(),
-        limits: peer_limits(config, &node.memory.plan),
+        limits: peer_limits(config, &node.memory),
         snapshots: Some(Arc::new(snapshots)),
     };
     PeerLinks::start_on(node.peer_paths, peers, handler, votes, Some(Arc::new(judge))).map_err(|error| {
@@ -211,17 +215,17 @@ fn cause_of(error: &transport::StartError) -> String {
 }
 
 fn start_listener(config: &Configuration, handles: &Handles, api: QuicApi) -> Result<ClientListener, StartError> {
-    let shared = &handles.node().limits;
+    let shared = handles.node().ledger.plan();
     let limits = ClientLimits {
         // The API decides about connections and watches once it knows their callers.
-        connections_max: shared.native_connections.limit.pool.capacity() + HANDSHAKES_MAX,
-        watches_total_max: 2 * shared.native_watches.pool.capacity(),
+        connections_max: shared.capacity(Resource::NativeConnections) + HANDSHAKES_MAX,
+        watches_total_max: 2 * shared.capacity(Resource::NativeWatches),
         key_bytes_max: bytes(config.cluster.key_bytes_max),
         value_bytes_max: bytes(config.cluster.value_bytes_max),
         ..ClientLimits::default()
     };
     // The largest response must fit, with its overhead.
-    let budget_bytes = handles.node().memory.plan.in_flight.max(limits.frame_bytes_max() + 4096);
+    let budget_bytes = handles.node().memory.in_flight.max(limits.frame_bytes_max() + 4096);
     let limits = ClientLimits {
         unread_bytes_max: budget_bytes,
         reply_bytes_max: limits.reply_bytes_max.min(budget_bytes),
@@ -279,11 +283,10 @@ fn start_api(
             cluster: credentials.identity().cluster.clone(),
             certificates: Some(handles.node().clients.clone()),
             native: Some(native.tcp_entrance()),
-            accounts: Some(handles.node().accounts.clone()),
+            gate: Some(Gate::new(handles.executor.clone())),
         },
         api.handler(),
-        handles.node().limits.https_connections.clone(),
-        handles.node().memory.read_ahead.clone(),
+        handles.node().ledger.clone(),
     )))
 }
 

@@ -113,7 +113,11 @@ pub(super) fn start(
     let on_disk = RestoredDisk { applied: restored.applied, log_bytes: log.bytes(), facts: state.facts() };
     let node = Node::new(config.raft(), restored, clock.now(), rand::random());
     let driver = Driver::new(node, host, driver_config(config, handles.first_timestamp), on_disk, clock.now())
-        .with_sizes(DriverSizes { window_bytes_max: server.memory.plan.window as u64, ..DriverSizes::of_server() })
+        .with_sizes(DriverSizes {
+            window_bytes_max: server.memory.window as u64,
+            queue_bytes_max: server.memory.write_queue as u64,
+            ..DriverSizes::of_server()
+        })
         .with_settings(clock.now(), server.settings.file, Arc::new(shared.with_settings(Clone::clone)));
 
     let failures = &server.failures;

@@ -5,42 +5,34 @@ use super::local_node::LocalNode;
 use super::long_reads::LongReads;
 use super::passwords::Passwords;
 use super::records::RequestRecord;
-use super::sharing::accounts::Counted;
-use super::sharing::limits::SharedLimit;
 use crate::config::cluster_settings::RecordedSettings;
 use crate::config::{Configuration, MemberConfig};
 use crate::node::blocking::blocking;
 use crate::node::threads::watches::WatchHub;
 use crate::node::watch_event::SharedEvent;
 use crate::provision::joining_files_for;
-use protocol::internal::Source;
+use protocol::internal::sharing::{Account, Ledger, Resource};
 use raft::NodeId;
 use replica::internal::access::Permissions;
 use replica::internal::driver::{Input, ReadWaiter};
-use replica::internal::gate::{Api, Caller, GateHost, Intent, Refusal, Resource, Row};
+use replica::internal::gate::{Caller, GateHost, Intent, Refusal, Row};
 use replica::internal::members::Members;
 use replica::internal::requests::{Query, Refused};
 use replica::internal::runtime::Runtime;
 use replica::internal::service::{Answer, ServiceHost};
 use replica::internal::shared_state::SharedState;
-use replica::internal::shares::Slot;
 use replica::internal::watch::WatchHost;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use storage::state::{ReadError, RocksEngine};
-use tokio::sync::Semaphore;
 use transport::Response;
 use transport::proto::client as wire;
 use wire::ErrorCode;
 
-/// The maximum number of concurrent reads from disk, for all watchers together.
-const WATCH_READS_MAX: usize = 8;
-
 /// The host of the service. `replica` calls it through its traits.
 pub(crate) struct ServerHost {
     node: Arc<LocalNode>,
-    watch_reads: Arc<Semaphore>,
     /// Delays status requests until there is a new leader.
     leader_wait: LeaderWait,
     /// Executes queries of unknown cost.
@@ -54,17 +46,12 @@ impl ServerHost {
     pub(crate) fn new(config: &Configuration, node: Arc<LocalNode>) -> ServerHost {
         let long_reads = LongReads::new(config.requests(), node.clone());
         ServerHost {
-            passwords: Passwords::new(node.memory.password_hashes.clone(), node.memory.pressure.clone()),
+            passwords: Passwords::new(node.ledger.account(None).clone(), node.pressure.clone()),
             leader_wait: LeaderWait::new(node.role.clone()),
             node,
-            watch_reads: Arc::new(Semaphore::new(WATCH_READS_MAX)),
             long_reads: Arc::new(long_reads),
             inherited: RecordedSettings::of(config),
         }
-    }
-
-    pub(crate) fn passwords(&self) -> &Passwords {
-        &self.passwords
     }
 }
 
@@ -135,7 +122,9 @@ impl ServiceHost for ServerHost {
     }
 
     fn expects_large_get(&self, answer: &impl Answer) -> bool {
-        self.long_reads.responses.has_backlog(answer)
+        let ledger = &self.node.ledger;
+        ledger.account(None).is_contended(Resource::Responses)
+            && ledger.account(answer.source().as_deref()).is_queued(Resource::Responses)
     }
 
     fn answer_large_get(
@@ -210,41 +199,25 @@ impl ServiceHost for ServerHost {
 
 impl GateHost for ServerHost {
     type Record = RequestRecord;
-    type Slot = Option<(Option<Counted>, Slot)>;
 
     fn record(&self, caller: &Caller, intent: Intent<'_>, row: &Row) -> RequestRecord {
         RequestRecord::begin(&self.node, caller, intent, row)
     }
 
     fn charge(&self, caller: &Caller, may_overdraw: bool) -> Result<(), Refusal> {
-        self.node.accounts.charge(caller.source.as_ref(), may_overdraw)
+        self.node.charge(caller.source.as_deref(), may_overdraw)
     }
 
     async fn charge_in_turn(&self, caller: &Caller) -> Result<(), Refusal> {
         tokio::select! {
-            charged = self.node.accounts.charge_in_turn(caller.source.as_ref()) => charged,
+            charged = self.node.charge_in_turn(caller.source.as_deref()) => charged,
             // A shutdown must fail no request.
             () = self.node.draining.begun() => Ok(()),
         }
     }
 
-    fn reserve(&self, caller: &Caller, resource: Resource) -> Result<Self::Slot, Refusal> {
-        let limits = &self.node.limits;
-        let (limit, refusal): (&SharedLimit, fn(String) -> Refusal) = match resource {
-            Resource::Nothing => return Ok(None),
-            Resource::Watches if caller.api.is_etcd() => (&limits.etcd_watches, Refusal::ShareUsedUp),
-            Resource::Watches if caller.api == Api::Http => (&limits.http_watches, Refusal::ShareUsedUp),
-            Resource::Watches => (&limits.native_watches, Refusal::ShareUsedUp),
-            Resource::Observations | Resource::Streams => (&limits.etcd_streams, Refusal::ShareUsedUp),
-            Resource::DeniedStreams => (&limits.denied_streams, Refusal::ShareUsedUp),
-            Resource::EventStreams => (&limits.event_streams, Refusal::ShareUsedUp),
-            Resource::Logins => (&limits.logins, Refusal::ShareUsedUp),
-            Resource::HealthChecks => (&limits.health_checks, Refusal::Busy),
-            Resource::Inspections => (&limits.inspections, Refusal::Busy),
-        };
-        let watcher = caller.source.as_ref().filter(|_| matches!(resource, Resource::Watches | Resource::Observations));
-        let counted = self.node.accounts.watch(watcher)?;
-        Ok(Some((counted, limit.take(&caller.holder()).map_err(|used_up| refusal(used_up.to_string()))?)))
+    fn ledger(&self) -> &Ledger {
+        &self.node.ledger
     }
 
     fn revocation(&self, caller: &Caller) -> Option<String> {
@@ -293,7 +266,7 @@ impl WatchHost for ServerHost {
         &self.node.watches
     }
 
-    fn count<'e>(&self, to: Option<&Arc<Source>>, events: impl Iterator<Item = &'e SharedEvent>, with_previous: bool) {
+    fn count<'e>(&self, to: &Account, events: impl Iterator<Item = &'e SharedEvent>, with_previous: bool) {
         self.node.load.count_events(to, || events.map(|event| event.bytes(with_previous)).sum());
     }
 
@@ -307,14 +280,5 @@ impl WatchHost for ServerHost {
 
     fn rejected_by_peer(&self) -> impl Future<Output = ()> + Send {
         self.node.removal.rejected_by_peer()
-    }
-
-    async fn read_changes<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-        let turn = self.watch_reads.clone().acquire_owned().await.expect("the semaphore is never closed");
-        let reading = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
-            read()
-        });
-        reading.await.inspect_err(|error| tracing::warn!(%error, "a read for a watch did not complete")).ok()
     }
 }

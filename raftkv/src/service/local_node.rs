@@ -3,11 +3,10 @@
 use super::draining::Draining;
 use super::records::RequestTimes;
 use super::settings::LiveSettings;
-use super::sharing::accounts::Accounts;
-use super::sharing::limits::{LimitUse, SharedLimits};
 use super::sharing::load::LoadMeter;
-use super::sharing::memory::Memory;
+use super::sharing::pressure::Pressure;
 use crate::clock::Freshness;
+use crate::config::MemoryPlan;
 use crate::metrics::findings::Findings;
 use crate::node::access_log::AccessLog;
 use crate::node::applied::AppliedEntries;
@@ -18,16 +17,16 @@ use crate::node::peers::removal::Removal;
 use crate::node::status::StatusReporter;
 use crate::node::threads::reads::ReadQueue;
 use crate::node::threads::watches::WatchHub;
+use protocol::internal::Source;
 use protocol::internal::operations::Load;
-use protocol::internal::settings::Setting;
+use protocol::internal::sharing::{Account, Ledger, Reservation};
 use raft::{Changed, NodeId};
 use replica::internal::exit::state_is_damaged;
 use replica::internal::failure::NodeFailure;
 use replica::internal::members::Members;
 use replica::internal::shared_state::SharedState;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use storage::internal::LEASES_MAX;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use storage::state::{ReadError, StateError};
 use storage::wal::LogReader;
 use tokio::sync::watch;
@@ -68,9 +67,11 @@ pub(crate) struct LocalNode {
     /// How this node connects to other members.
     pub(crate) peer_paths: PathOrder,
     pub(crate) settings: LiveSettings,
-    pub(crate) limits: SharedLimits,
-    pub(crate) memory: Memory,
-    pub(crate) accounts: Arc<Accounts>,
+    pub(crate) memory: MemoryPlan,
+    pub(crate) pressure: Pressure,
+    pub(crate) ledger: Arc<Ledger>,
+    /// The bytes of the responses that native clients have not read.
+    pub(crate) quic_responses: Arc<AtomicUsize>,
     pub(crate) load: LoadMeter,
     /// The runtime that serves clients.
     pub(crate) runtime: tokio::runtime::Handle,
@@ -84,22 +85,12 @@ impl LocalNode {
 
     /// Measures the load of this node for a second.
     pub(crate) async fn measure_load(&self) -> Load {
-        self.load.measure(&self.accounts, &self.shared.reader()).await
+        self.load.measure(&self.ledger, &self.shared.reader()).await
     }
 
-    /// Returns the use of the shared limits. Only a leader includes the limits of the whole cluster, so that
-    /// each shortage is reported once.
-    pub(crate) fn limit_uses(&self, leads: bool) -> Vec<LimitUse> {
-        let (mut uses, values) = (self.limits.uses(), self.settings.values());
-        if leads {
-            self.shared.reader().with_usage(|usage| {
-                uses.push(LimitUse::of_owners("leases", &usage.leases, values.of(Setting::LeasesMax)));
-                let keys_max = self.memory.plan.capacity(None).keys_with_ttl_max.min(LEASES_MAX.into());
-                uses.push(LimitUse::of_keys_with_ttl(usage.keys_with_ttl(), keys_max));
-                uses.push(LimitUse::of_owners("sessions", &usage.sessions, values.of(Setting::SessionsMax)));
-            });
-        }
-        uses
+    /// Returns the account of a client of this node. A member has already counted the requests that it forwards.
+    pub(crate) fn client_account<'s>(&'s self, source: Option<&'s Source>) -> Option<&'s Account> {
+        source?.attachment().map(|_connection: &Reservation| self.ledger.account(source))
     }
 
     /// Whether the state may still be older than what this node served before it crashed.

@@ -8,32 +8,29 @@
 //! reads run at a time in each stage, so expensive reads wait only for each other. A read is
 //! canceled when its client disconnects.
 //!
-//! A get or a transaction also restarts there if it had to wait for the memory of its response
-//! (`sharing/responses.rs`). Callers take turns in each stage. A read that waits too long is rejected, and
-//! its client is told to try another node.
+//! The size of a response is known only after it has been read, so the reading thread reserves its memory before it
+//! reads anything else. If that fails, the response is dropped, and is read again in the background once it has its
+//! memory. Callers take turns in each stage. A read that waits too long is rejected.
 
 use super::local_node::LocalNode;
-use super::sharing::accounts::note_limit;
 use super::sharing::background;
 use super::sharing::pressure::Pressure;
-use super::sharing::responses::{Dropped, LargeResponses, caller_of};
-use super::sharing::turns::Turns;
+use protocol::internal::sharing::{Machine, Reservation, Resource};
 use replica::internal::access::Permissions;
 use replica::internal::requests::{Query, QueryError, Refused, RequestLimits, error, read_failed};
-use replica::internal::service::Answer;
+use replica::internal::service::{Answer, SMALL_RESPONSE_BYTES_MAX};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use storage::state::{ReadBudget, ReadError};
 use tokio::time::timeout;
 use transport::Response;
+use transport::internal::value_bytes;
 use transport::proto::client::ErrorCode;
 
 /// The budget on a read thread, in rows, which lasts about a millisecond. A long row counts as
 /// several rows.
 const QUICK_ROWS: u64 = 2_000;
-/// The maximum number of concurrent background reads in each stage. A small node allows fewer.
-const BACKGROUND_MAX: usize = 2;
 /// How long a read waits for a free slot, or for memory.
 const SLOT_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Enough for a few hundred thousand keys, or for many deleted rows in a busy range.
@@ -43,16 +40,16 @@ const TIME_MAX: Duration = Duration::from_secs(30);
 /// The number of rows between checks of the elapsed time, of the free memory, and of whether the client still waits.
 const ROWS_BETWEEN_CHECKS: u64 = 1_024;
 
-/// A read that may keep all its rows continues only while this much memory is free.
-const FREE_BYTES_MIN: usize = 16 << 20;
-
 /// Executes read-only transactions, and moves the expensive ones to background threads.
 pub(crate) struct LongReads {
     limits: RequestLimits,
     node: Arc<LocalNode>,
-    pub(super) responses: LargeResponses,
-    /// The free slots and the time budget of each stage, in order.
-    stages: [(Turns, Duration); 2],
+}
+
+/// A read has to be repeated. `bytes` is the size of its response, or zero if it has not finished.
+struct Dropped<A> {
+    answer: A,
+    bytes: usize,
 }
 
 /// Performs a read, and returns `None` if the budget runs out first.
@@ -61,10 +58,7 @@ type Read = Arc<dyn Fn(ReadBudget) -> Option<Response> + Send + Sync>;
 impl LongReads {
     /// Creates an executor for queries within these limits.
     pub(crate) fn new(limits: RequestLimits, node: Arc<LocalNode>) -> LongReads {
-        // A transaction holds its whole result, like a scan that is not in key order.
-        let count = BACKGROUND_MAX.min(node.memory.plan.sorted_scans);
-        let stages = [FIRST_TIME_MAX, TIME_MAX].map(|time_max| (Turns::new(count), time_max));
-        LongReads { limits, responses: LargeResponses::new(node.memory.responses.clone()), node, stages }
+        LongReads { limits, node }
     }
 
     /// Responds to a query, immediately or later. Blocks the calling thread only briefly.
@@ -81,7 +75,7 @@ impl LongReads {
         read: impl Fn(ReadBudget) -> Option<Response> + Send + Sync + 'static,
     ) {
         let sent = match response {
-            Some(response) => self.responses.send(response, answer, None),
+            Some(response) => self.send(response, answer, None),
             None => Err(Dropped { answer, bytes: 0 }),
         };
         if let Err(dropped) = sent {
@@ -89,19 +83,37 @@ impl LongReads {
         }
     }
 
+    /// Sends a response if it is small, fits into the granted memory, or gets its memory at once.
+    fn send<A: Answer>(&self, response: Response, answer: A, granted: Option<Reservation>) -> Result<(), Dropped<A>> {
+        let bytes = value_bytes(&response);
+        if bytes <= SMALL_RESPONSE_BYTES_MAX {
+            answer.send(response);
+            return Ok(());
+        }
+        // A value that changes all the time must not be read again for each additional byte.
+        let granted = granted.filter(|granted| bytes <= granted.amount() + SMALL_RESPONSE_BYTES_MAX);
+        let take = || self.node.ledger.account(answer.source().as_deref()).try_take(Resource::Responses, bytes);
+        let Some(memory) = granted.or_else(take) else { return Err(Dropped { answer, bytes }) };
+        answer.send_holding(response, memory);
+        Ok(())
+    }
+
     async fn answer_in_background(
         self: Arc<Self>,
         read: Read,
         Dropped { mut answer, mut bytes }: Dropped<impl Answer>,
     ) {
-        let (caller, mut stage) = (caller_of(&answer), 0);
-        while let Some((slots, time_max)) = self.stages.get(stage) {
-            let Ok(reserved) = timeout(SLOT_WAIT_MAX, self.responses.reserve(caller, bytes)).await else {
+        let source = answer.source();
+        let account = self.node.ledger.account(source.as_deref());
+        let stages = [(Resource::ShortQueries, FIRST_TIME_MAX), (Resource::LongQueries, TIME_MAX)];
+        let mut stage = 0;
+        while let Some((turns, time_max)) = stages.get(stage) {
+            let Ok(reserved) = timeout(SLOT_WAIT_MAX, account.take(Resource::Responses, bytes)).await else {
                 let text = "this node has no memory for another large response to this client; retry in a moment";
-                note_limit(answer.source().as_ref(), text);
+                self.node.load.note_limit(account, text);
                 return answer.send(Response::error(ErrorCode::Unavailable, text));
             };
-            let Ok(turn) = timeout(SLOT_WAIT_MAX, slots.take(caller)).await else {
+            let Ok(turn) = timeout(SLOT_WAIT_MAX, account.take(*turns, 1)).await else {
                 let text = "this node is busy with other expensive reads; retry in a moment";
                 return answer.send(Response::error(ErrorCode::Unavailable, text));
             };
@@ -109,13 +121,13 @@ impl LongReads {
                 return;
             }
             let (began, interest, time_max) = (Instant::now(), answer.interest(), *time_max);
-            let budget = budget_of(self.node.memory.pressure.clone(), move || interest() && began.elapsed() < time_max);
+            let budget = budget_of(self.node.pressure.clone(), move || interest() && began.elapsed() < time_max);
             let read = read.clone();
             let long_reads = self.clone();
             let attempt = background::spawn(move || {
                 let _turn = turn;
                 match read(budget) {
-                    Some(response) => long_reads.responses.send(response, answer, reserved),
+                    Some(response) => long_reads.send(response, answer, Some(reserved)),
                     // Nothing else ends a read of a waiting client before its time.
                     None if began.elapsed() < time_max => {
                         answer.refuse(short_of_memory());
@@ -159,12 +171,12 @@ pub(super) fn quick_budget() -> ReadBudget {
 }
 
 /// Returns a budget that lasts while memory is free and the condition holds.
-pub(super) fn budget_of(pressure: Arc<Pressure>, condition: impl Fn() -> bool + Send + Sync + 'static) -> ReadBudget {
+pub(super) fn budget_of(pressure: Pressure, condition: impl Fn() -> bool + Send + Sync + 'static) -> ReadBudget {
     let passed = AtomicU64::new(0);
     ReadBudget::while_it(move |rows| {
         let before = passed.fetch_add(rows, Ordering::Relaxed);
         let is_check_due = (before + rows) / ROWS_BETWEEN_CHECKS > before / ROWS_BETWEEN_CHECKS;
-        !is_check_due || (condition() && pressure.has_free(FREE_BYTES_MIN))
+        !is_check_due || (condition() && !pressure.is_short_of_memory())
     })
 }
 

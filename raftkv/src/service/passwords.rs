@@ -6,16 +6,14 @@
 //! waiting or being hashed.
 
 use super::sharing::background;
-use super::sharing::memory::PASSWORD_HASH_BYTES;
-use super::sharing::pressure::Pressure;
-use super::sharing::turns::{Turn, Turns};
+use super::sharing::pressure::{MEASURE_INTERVAL, Pressure};
 use argon2::{Argon2, Params, PasswordHasher, PasswordVerifier};
-use protocol::internal::CallerKey;
+use protocol::internal::sharing::{Account, PASSWORD_HASH_BYTES, Resource};
 use replica::internal::requests::{Refused, error};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use transport::proto::client::ErrorCode;
 
 /// The maximum number of passwords that are waiting or being hashed.
@@ -28,27 +26,14 @@ const BYTES_MAX: usize = 1 << 10;
 /// Hashes and verifies passwords with bounded concurrency and a bounded queue.
 #[derive(Clone)]
 pub(crate) struct Passwords {
-    logins: Arc<Turns>,
     waiting: Arc<Semaphore>,
-    threads: Arc<Semaphore>,
-    pressure: Arc<Pressure>,
+    account: Account,
+    pressure: Pressure,
 }
 
 impl Passwords {
-    /// `threads` has a permit for each hash that may be computed concurrently.
-    pub(crate) fn new(threads: Arc<Semaphore>, pressure: Arc<Pressure>) -> Passwords {
-        Passwords {
-            logins: Arc::new(Turns::new(threads.available_permits())),
-            waiting: Arc::new(Semaphore::new(WAITING_MAX)),
-            threads,
-            pressure,
-        }
-    }
-
-    /// Waits until this caller may log in. Logins wait here and not in [`check`](Passwords::check), so
-    /// that no hash is computed for a client that disconnects in the meantime.
-    pub(crate) async fn login_turn(&self, caller: CallerKey) -> Turn {
-        self.logins.take(caller).await
+    pub(crate) fn new(account: Account, pressure: Pressure) -> Passwords {
+        Passwords { waiting: Arc::new(Semaphore::new(WAITING_MAX)), account, pressure }
     }
 
     /// Hashes a password with a new salt, and passes the hash to `then`.
@@ -92,8 +77,13 @@ impl Passwords {
             let text = "too many passwords are waiting to be checked; try again in a moment";
             return then(Err(error(ErrorCode::Unavailable, text)));
         };
-        let _thread = self.threads.acquire().await.expect("the semaphore is never closed");
-        if timeout(MEMORY_WAIT_MAX, self.pressure.granted(PASSWORD_HASH_BYTES)).await.is_err() {
+        let _turn = self.account.take(Resource::PasswordHashes, 1).await;
+        let is_free = async {
+            while !self.pressure.has_free(PASSWORD_HASH_BYTES) {
+                sleep(MEASURE_INTERVAL).await;
+            }
+        };
+        if timeout(MEMORY_WAIT_MAX, is_free).await.is_err() {
             let text =
                 "this node has too little free memory to check a password; try again in a moment, or try another node";
             return then(Err(error(ErrorCode::Unavailable, text)));
@@ -119,6 +109,7 @@ fn hasher() -> Argon2<'static> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use protocol::internal::sharing::{Ledger, Plan};
     use tokio::sync::oneshot;
 
     async fn hashed(passwords: &Passwords, password: &str) -> Result<String, Refused> {
@@ -135,7 +126,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_password_is_known_by_its_hash() {
-        let passwords = Passwords::new(Arc::new(Semaphore::new(2)), Arc::new(Pressure::new(None)));
+        let passwords = Passwords::new(Ledger::new(Plan::of(1 << 30), ()).account(None).clone(), Pressure::new(None));
         let hash = hashed(&passwords, "secret").await.unwrap();
         assert!(hash.starts_with("$argon2id$") && !hash.contains("secret"), "{hash}");
         assert_ne!(hash, hashed(&passwords, "secret").await.unwrap(), "each has its own salt");
@@ -147,7 +138,7 @@ mod tests {
 
     #[tokio::test]
     async fn guesses_beyond_the_limit_are_refused() {
-        let passwords = Passwords::new(Arc::new(Semaphore::new(2)), Arc::new(Pressure::new(None)));
+        let passwords = Passwords::new(Ledger::new(Plan::of(1 << 30), ()).account(None).clone(), Pressure::new(None));
         let _all = passwords.waiting.acquire_many(u32::try_from(WAITING_MAX).unwrap()).await.unwrap();
         assert_eq!(hashed(&passwords, "secret").await.unwrap_err().code(), ErrorCode::Unavailable);
     }

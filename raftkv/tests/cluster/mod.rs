@@ -9,3 +9,4 @@ mod one_address;
 mod quotas;
 mod settings;
 mod shared_limits;
+mod unread_events;

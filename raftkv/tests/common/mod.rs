@@ -10,6 +10,7 @@ pub mod load;
 mod programs;
 pub mod prometheus;
 pub mod shell;
+pub(crate) mod stalled;
 
 pub use programs::{RAFTKV, cli_binary, tool, with_mount};
 

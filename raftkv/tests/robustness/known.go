@@ -19,10 +19,7 @@ type knownFailure struct {
 }
 
 // knownFailures is the only list of exceptions. The fix of a bug removes its entry.
-var knownFailures = []knownFailure{
-	{issue: 81, name: "watches and socket buffers exceed the memory", during: []string{"watches behind", "stalled watchers"},
-		rules: []rule{overMemory}},
-}
+var knownFailures []knownFailure
 
 func (v violation) known() *knownFailure {
 	for _, known := range knownFailures {

@@ -1,8 +1,7 @@
 //! The sender of a request.
 
 use crate::serving::refusal::Refusal;
-use crate::serving::shares::Holder;
-use protocol::internal::{CallerKey, Source};
+use protocol::internal::Source;
 use raft::NodeId;
 use std::sync::Arc;
 
@@ -69,16 +68,4 @@ impl Api {
 impl Caller {
     /// This node itself.
     pub const LOCAL: Caller = Caller { principal: Principal::Local, source: None, api: Api::Http };
-
-    /// Returns the caller that a shared limit counts.
-    #[must_use]
-    pub fn holder(&self) -> Holder {
-        Holder::of(self.source.as_deref())
-    }
-
-    /// Returns the caller that a budget counts.
-    #[must_use]
-    pub fn key(&self) -> CallerKey {
-        self.source.as_ref().map(|source| source.key()).unwrap_or_default()
-    }
 }

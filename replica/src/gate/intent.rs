@@ -1,6 +1,6 @@
 //! Finds the row of a request. The matches have no wildcard, so a request without a row does not compile.
 
-use super::operations::{Currency, Operation, Permission, RateClass, Resource, Row};
+use super::operations::{Currency, Operation, Permission, RateClass, Row, Slot};
 use protocol::Request;
 use protocol::internal::control::{cut_over, request::Kind as Control, step};
 use protocol::internal::operations::request::Kind as Operate;
@@ -30,7 +30,7 @@ impl Intent<'_> {
             Intent::Route(operation) => match operation.row() {
                 // The request enters the gate again once it has been read, and its keys are known.
                 row if row.permission == Permission::Roles && row.rate != RateClass::Parts => {
-                    Row { rate: RateClass::Parts, resource: Resource::Nothing, ..row }
+                    Row { rate: RateClass::Parts, slot: Slot::Nothing, ..row }
                 }
                 // A follower forwards this call, and the leader does not see its credential.
                 row if operation == Operation::ChangeMembers => Row { state: Currency::Current, ..row },

@@ -11,20 +11,24 @@ pub mod forwarding;
 mod intent;
 mod operations;
 mod permissions;
+mod slots;
 mod ticket;
 
 pub use crate::serving::refusal::Refusal;
 pub use caller::{Api, Caller, Principal};
 pub use currency::{CALL_TIMEOUT, ELECTION_TIMEOUTS, RETRY_INTERVAL};
 pub use intent::Intent;
-pub use operations::{Currency, Logged, Operation, Permission, RateClass, Repeat, Resource, Row};
+pub use operations::{Currency, Logged, Operation, Permission, RateClass, Repeat, Row, Slot};
+pub use slots::user_quota;
 pub use ticket::{Record, Ticket};
 
 use crate::serving::runtime::Runtime;
 use crate::serving::service::{Answer, Service, ServiceHost};
 use protocol::Request;
+use protocol::internal::sharing::Ledger;
 use protocol::proto::client as wire;
 use raft::NodeId;
+use slots::Slots;
 use std::sync::Arc;
 use std::time::Duration;
 use ticket::Recorded;
@@ -33,8 +37,6 @@ use ticket::Recorded;
 pub trait GateHost: ServiceHost + Runtime {
     /// What the node keeps in order to record the outcome of a request.
     type Record: Record;
-    /// A slot of a shared limit. Dropping it releases the slot.
-    type Slot: Send + Sync;
 
     /// Counts a request, and begins its record.
     fn record(&self, caller: &Caller, intent: Intent<'_>, row: &Row) -> Self::Record;
@@ -42,8 +44,8 @@ pub trait GateHost: ServiceHost + Runtime {
     fn charge(&self, caller: &Caller, may_overdraw: bool) -> Result<(), Refusal>;
     /// Like [`charge`](GateHost::charge), but waits for a bounded time.
     fn charge_in_turn(&self, caller: &Caller) -> impl Future<Output = Result<(), Refusal>> + Send;
-    /// Takes a slot, unless the caller has used up its share.
-    fn reserve(&self, caller: &Caller, resource: Resource) -> Result<Self::Slot, Refusal>;
+    /// The accounts of the callers.
+    fn ledger(&self) -> &Ledger;
     /// Returns the reason if the state has a revocation of the caller's certificate.
     fn revocation(&self, caller: &Caller) -> Option<String>;
     /// The name of the cluster.
@@ -110,7 +112,7 @@ impl<H: GateHost> Gate<H> {
     }
 
     /// The waits are boxed, because their size would add to every request.
-    async fn apply_rules(&self, caller: &Caller, intent: Intent<'_>, row: &Row) -> Result<H::Slot, Refusal> {
+    async fn apply_rules(&self, caller: &Caller, intent: Intent<'_>, row: &Row) -> Result<Slots, Refusal> {
         self.check_credential(caller, row.permission)?;
         if self.is_unfit_for(row) {
             return Err(self.send_elsewhere(caller.api));
@@ -122,7 +124,7 @@ impl<H: GateHost> Gate<H> {
             }
             charged => charged?,
         }
-        let slot = self.host().reserve(caller, row.resource)?;
+        let slot = self.reserve(caller, row.slot)?;
         // These watches do not wait for a current state themselves, and etcd confirms a watch before it runs.
         let keys = if let Intent::Watch(watch) = intent
             && (caller.api.is_etcd() || intent.is_stale_read())

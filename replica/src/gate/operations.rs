@@ -52,7 +52,7 @@ pub enum RateClass {
 /// when its size is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the names are those of the limits")]
-pub enum Resource {
+pub enum Slot {
     Nothing,
     Watches,
     Observations,
@@ -95,14 +95,14 @@ pub struct Row {
     pub permission: Permission,
     pub state: Currency,
     pub rate: RateClass,
-    pub resource: Resource,
+    pub slot: Slot,
     pub repeat: Repeat,
     pub logged: Logged,
     pub action: &'static str,
 }
 
 macro_rules! operations {
-    ($($name:ident $permission:ident $state:ident $rate:ident $resource:ident $repeat:ident $logged:ident $action:literal;)*) => {
+    ($($name:ident $permission:ident $state:ident $rate:ident $slot:ident $repeat:ident $logged:ident $action:literal;)*) => {
         /// Something that can be asked of a node, through whichever API.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         #[expect(missing_docs, reason = "the table describes the variants")]
@@ -118,7 +118,7 @@ macro_rules! operations {
                 match self {
                     $(Operation::$name => Row {
                         permission: Permission::$permission, state: Currency::$state, rate: RateClass::$rate,
-                        resource: Resource::$resource, repeat: Repeat::$repeat, logged: Logged::$logged, action: $action,
+                        slot: Slot::$slot, repeat: Repeat::$repeat, logged: Logged::$logged, action: $action,
                     }),*
                 }
             }

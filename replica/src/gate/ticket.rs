@@ -1,10 +1,12 @@
 //! The proof that a request has passed the gate.
 
+use super::slots::Slots;
 use super::{Caller, Currency, Gate, GateHost, Intent, Operation, RateClass, Refusal, Repeat, Row};
 use crate::serving::access::Requester;
 use crate::serving::service::{Answer, Interest};
 use crate::serving::watch::{Watch, WatchHost, WatchSink};
 use protocol::internal::Source;
+use protocol::internal::sharing::{Account, Reservation};
 use protocol::proto::client as wire;
 use protocol::{Request, Response};
 use std::sync::Arc;
@@ -23,17 +25,22 @@ pub struct Ticket<H: GateHost> {
     row: Row,
     record: H::Record,
     may_have_written: AtomicBool,
-    _slot: H::Slot,
+    _slot: Slots,
 }
 
 impl<H: GateHost> Ticket<H> {
-    pub(super) fn new(gate: Gate<H>, caller: Caller, row: Row, record: H::Record, slot: H::Slot) -> Ticket<H> {
+    pub(super) fn new(gate: Gate<H>, caller: Caller, row: Row, record: H::Record, slot: Slots) -> Ticket<H> {
         Ticket { gate, caller, row, record, may_have_written: AtomicBool::new(false), _slot: slot }
     }
 
     /// The sender of the request.
     pub fn caller(&self) -> &Caller {
         &self.caller
+    }
+
+    /// The account that pays for the request.
+    pub fn account(&self) -> &Account {
+        self.gate.host().ledger().account(self.caller.source.as_deref())
     }
 
     /// The identity for which the service checks permissions, here and at the leader.
@@ -105,7 +112,7 @@ impl<H: GateHost + WatchHost> Ticket<H> {
     /// # Errors
     /// Returns any other reason why the watch has ended.
     pub async fn watch(&self, request: wire::WatchRequest, sink: &mut impl WatchSink<H::Event>) -> Result<(), Refusal> {
-        let mut watch = Watch::new(&self.gate.0, self.requester(), self.caller.source.clone(), request)?;
+        let mut watch = Watch::new(&self.gate.0, self.requester(), self.account().clone(), request)?;
         watch.serve(sink).await.map_or(Ok(()), Err)
     }
 }
@@ -131,9 +138,9 @@ impl<H: GateHost, A: Answer> Answer for Recorded<H, A> {
         self.answer.refuse(refusal);
     }
 
-    fn send_holding(self, response: Response, until_encoded: Box<dyn Send>, until_sent: Box<dyn Send>) {
+    fn send_holding(self, response: Response, memory: Reservation) {
         self.record.finish(Ok(Some(&response)));
-        self.answer.send_holding(response, until_encoded, until_sent);
+        self.answer.send_holding(response, memory);
     }
 
     fn interest(&self) -> Interest {

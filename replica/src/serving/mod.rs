@@ -9,6 +9,5 @@ pub(crate) mod refusal;
 pub mod requests;
 pub mod runtime;
 pub mod service;
-pub mod shares;
 pub mod undo;
 pub mod watch;

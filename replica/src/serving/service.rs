@@ -12,6 +12,7 @@
 //! [`ScanReplies`](crate::serving::requests::ScanReplies) and the [watch table](crate::serving::watch).
 
 use crate::serving::refusal::Refusal;
+use protocol::internal::sharing::Reservation;
 
 use crate::cluster::members::{Members, Standing};
 use crate::consensus::driver::{Input, ReadRefusal, ReadWaiter, WriteOutcome, WriteRefusal, WriteRequest};
@@ -44,10 +45,9 @@ pub trait Answer: Send + Sized + 'static {
         self.send(refusal.into().into());
     }
 
-    /// Like [`send`](Answer::send), for a response whose memory has been reserved. The first reservation ends
-    /// when the response has been encoded, and the second when it no longer needs that memory.
+    /// Like [`send`](Answer::send), for a response whose memory has been reserved.
     #[doc(hidden)]
-    fn send_holding(self, response: Response, _until_encoded: Box<dyn Send>, _until_sent: Box<dyn Send>) {
+    fn send_holding(self, response: Response, _memory: Reservation) {
         self.send(response);
     }
 

@@ -5,7 +5,7 @@ use super::{APIS, caller, get, put, user};
 use protocol::Request;
 use protocol::proto::client::{self as wire, ErrorCode};
 use raft::NodeId;
-use raftkv_replica::internal::gate::{Api, Intent, Operation, Permission, Principal, RateClass, Refusal, Resource};
+use raftkv_replica::internal::gate::{Api, Intent, Operation, Permission, Principal, RateClass, Refusal, Slot};
 use std::mem::take;
 use std::time::Duration;
 
@@ -93,7 +93,7 @@ fn only_grpc_and_maintenance_callers_wait_for_the_rate() {
 
 #[test]
 fn a_ticket_holds_its_slot_until_it_is_dropped() {
-    for operation in Operation::ALL.iter().filter(|it| it.row().resource != Resource::Nothing) {
+    for operation in Operation::ALL.iter().filter(|it| it.row().slot != Slot::Nothing) {
         let node = Node::new();
         let enter = || {
             let route = node.enter(user("admin", Api::Http), *operation)?;
@@ -103,14 +103,14 @@ fn a_ticket_holds_its_slot_until_it_is_dropped() {
             part.transpose().map(|part| (route, part))
         };
         let tickets = enter().unwrap();
-        assert_eq!(node.slots(), [operation.row().resource], "{operation:?}");
+        assert_eq!(node.slots(), 1, "{operation:?}");
         drop(tickets);
         if operation.row().permission == Permission::Root {
             assert!(node.enter(user("guest", Api::Http), *operation).is_err());
         }
-        assert_eq!(node.slots(), [], "{operation:?}");
-        node.script().lacks_slots = true;
-        assert!(matches!(enter(), Err(Refusal::Busy(_))), "{operation:?}");
+        assert_eq!(node.slots(), 0, "{operation:?}");
+        let _all = node.take_all_slots();
+        assert!(matches!(enter(), Err(Refusal::Busy(_) | Refusal::ShareUsedUp(_))), "{operation:?}");
     }
 }
 
@@ -134,7 +134,7 @@ fn no_native_request_has_a_resource() {
         Request::Transaction(wire::TransactionRequest { transaction: Some(transaction), ..Default::default() })
     });
     for request in plain.iter().chain(&changes).chain(&transactions) {
-        assert_eq!(Intent::Request(request).row().resource, Resource::Nothing, "{request:?}");
+        assert_eq!(Intent::Request(request).row().slot, Slot::Nothing, "{request:?}");
     }
 }
 

@@ -4,15 +4,14 @@ use futures_channel::oneshot;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
+use protocol::internal::sharing::{Kind, Ledger, Plan, Reservation, Resource};
 use protocol::proto::client as wire;
 use protocol::{Request, Response};
 use raft::{Entry, EntryKind, LogIndex, Membership, NodeId, Term};
 use raftkv_replica::internal::access::Permissions;
 use raftkv_replica::internal::directory::{DirectoryMember, MemberDirectory};
 use raftkv_replica::internal::driver::{Input, ReadRefusal, ReadWaiter, WriteOutcome};
-use raftkv_replica::internal::gate::{
-    Caller, Gate, GateHost, Intent, Operation, Record, Refusal, Resource, Row, Ticket,
-};
+use raftkv_replica::internal::gate::{Caller, Gate, GateHost, Intent, Operation, Record, Refusal, Row, Ticket};
 use raftkv_replica::internal::login;
 use raftkv_replica::internal::members::Members;
 use raftkv_replica::internal::requests::{Query, Refused, RequestLimits};
@@ -21,7 +20,7 @@ use raftkv_replica::internal::service::{Answer, Interest, Service, ServiceHost};
 use raftkv_replica::internal::shared_state::SharedState;
 use std::mem::take;
 use std::pin::pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 use storage::internal::{AccessChange, AccessRow, BatchEncoder, Command, EncodedCommand, Outcome, User};
@@ -59,7 +58,6 @@ pub(super) struct Script {
     pub(super) leader: Leader,
     /// The rate is exceeded before this time.
     pub(super) rate_exceeded_until: Duration,
-    pub(super) lacks_slots: bool,
     /// The node has started after a graceful shutdown, and has not heard from a leader yet.
     pub(super) has_just_started: bool,
     /// The cluster has revoked all certificates. The node learns that when it catches up.
@@ -70,7 +68,6 @@ pub(super) struct Script {
     has_gone_back: bool,
     access_revision: u64,
     unapplied: Vec<EncodedCommand>,
-    slots: Vec<Weak<Resource>>,
     stalled_reads: Vec<ReadWaiter>,
     tasks: Vec<BoxFuture<'static, ()>>,
 }
@@ -98,7 +95,9 @@ impl Node {
         let bootstrap = Bootstrap { cluster: "test".to_owned(), membership };
         let machine = StateMachine::open(MemoryEngine::new(), &bootstrap).unwrap();
         let script = Mutex::new(Script { leader, has_gone_back: true, ..Script::default() });
-        let host = Arc::new(Host { state: SharedState::of(&machine), machine: Mutex::new(machine), members, script });
+        let ledger = Ledger::new(Plan::of(1 << 30), ());
+        let host =
+            Arc::new(Host { state: SharedState::of(&machine), machine: Mutex::new(machine), members, script, ledger });
         let node = Node { gate: Gate::new(Arc::new(Service::new(LIMITS, host.clone()))), host };
         node.commit_user("admin", &["root"]);
         node.commit_user("guest", &[]);
@@ -132,10 +131,15 @@ impl Node {
         login::token(self.host.machine.lock().access(), user, 0).unwrap()
     }
 
-    /// The slots that tickets hold.
-    pub(super) fn slots(&self) -> Vec<Resource> {
-        let script = self.script();
-        script.slots.iter().filter_map(Weak::upgrade).map(|slot| *slot).filter(|it| *it != Resource::Nothing).collect()
+    /// The number of slots that tickets hold.
+    pub(super) fn slots(&self) -> usize {
+        Resource::ALL.into_iter().filter(|it| it.kind() != Kind::Count).map(|it| self.host.ledger.used(it)).sum()
+    }
+
+    /// Uses up all limits and their reserves.
+    pub(super) fn take_all_slots(&self) -> Vec<Reservation> {
+        let ledger = &self.host.ledger;
+        Resource::ALL.map(|it| ledger.account(None).charge(it, ledger.plan().capacity(it))).into()
     }
 
     pub(super) fn enter(&self, caller: Caller, operation: Operation) -> Result<Ticket<Host>, Refusal> {
@@ -175,6 +179,7 @@ pub(super) struct Host {
     state: SharedState<MemoryEngine>,
     members: Arc<Members>,
     script: Mutex<Script>,
+    ledger: Ledger,
 }
 
 impl Host {
@@ -202,7 +207,6 @@ impl Host {
 
 impl GateHost for Host {
     type Record = Unrecorded;
-    type Slot = Arc<Resource>;
 
     fn record(&self, _caller: &Caller, _intent: Intent<'_>, _row: &Row) -> Unrecorded {
         self.script.lock().records += 1;
@@ -223,14 +227,8 @@ impl GateHost for Host {
         self.charge(caller, false)
     }
 
-    fn reserve(&self, _caller: &Caller, resource: Resource) -> Result<Arc<Resource>, Refusal> {
-        let mut script = self.script.lock();
-        if script.lacks_slots && resource != Resource::Nothing {
-            return Err(Refusal::Busy("no slot is free".to_owned()));
-        }
-        let slot = Arc::new(resource);
-        script.slots.push(Arc::downgrade(&slot));
-        Ok(slot)
+    fn ledger(&self) -> &Ledger {
+        &self.ledger
     }
 
     fn revocation(&self, _caller: &Caller) -> Option<String> {

@@ -3,10 +3,9 @@
 use crate::world::World;
 use crate::world::node::service::SimServiceHost;
 use crate::world::node::tasks::TaskNode;
+use protocol::internal::sharing::Ledger;
 use raft::NodeId;
-use replica::internal::gate::{
-    Api, Caller, Gate, GateHost, Intent, Operation, Principal, Record, Refusal, Resource, Row,
-};
+use replica::internal::gate::{Api, Caller, Gate, GateHost, Intent, Operation, Principal, Record, Refusal, Row};
 use replica::internal::runtime::Runtime;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -70,7 +69,6 @@ impl TaskNode {
 
 impl GateHost for SimServiceHost {
     type Record = Unrecorded;
-    type Slot = ();
 
     fn record(&self, _caller: &Caller, _intent: Intent<'_>, _row: &Row) -> Unrecorded {
         Unrecorded
@@ -84,8 +82,8 @@ impl GateHost for SimServiceHost {
         Ok(())
     }
 
-    fn reserve(&self, _caller: &Caller, _resource: Resource) -> Result<(), Refusal> {
-        Ok(())
+    fn ledger(&self) -> &Ledger {
+        &self.ledger
     }
 
     fn revocation(&self, _caller: &Caller) -> Option<String> {

@@ -506,9 +506,10 @@ impl World {
 
     /// Returns what a healed cluster has not achieved yet.
     fn unfinished(&self) -> Option<&'static str> {
-        let goals: [(&dyn Fn() -> bool, _); 8] = [
+        let goals: [(&dyn Fn() -> bool, _); 9] = [
             (&|| self.agrees(), "the nodes still have different states"),
             (&|| self.watchers_have_all(), "a watcher still misses events"),
+            (&|| self.are_ledgers_balanced(), "a watch still holds memory"),
             (&|| self.has_space(), "writes are still refused for disk space"),
             (&|| !self.must_find_divergence(), "a diverged node still runs"),
             (&|| self.is_audit_complete(), "a key or a checkpoint is still missing"),

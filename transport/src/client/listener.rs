@@ -39,14 +39,13 @@
 //! ends the stream. So the client knows that its requests without a reply were not applied, and
 //! sends them to another node.
 
+use crate::client::activity::Activity;
 use crate::client::admin::{self, AdminReply};
 use crate::client::codec::kind;
 use crate::client::enrolment::{ENROLMENTS_MAX, EnrollingClient};
 use crate::client::relay::RELAYS_MAX;
 use crate::client::requests::{self, Greeted};
 use crate::client::response_stream::Unread;
-use crate::client::sharing::activity::Activity;
-use crate::client::sharing::budget::Budget;
 use crate::client::watch::WatchResponder;
 use crate::quic::WATCHES_MAX;
 use crate::quic::dial::HELLO_BYTES_MAX;
@@ -63,6 +62,7 @@ use pki::{Identity, Role, Subject};
 use prost::Message as _;
 use protocol::internal::Source;
 use protocol::internal::maintenance::MaintenanceRequest;
+use protocol::internal::sharing::{Ledger, Plan, Resource};
 use protocol::proto::client as wire;
 use protocol::{Request, Response};
 use quinn::{Connection, SendStream, VarInt};
@@ -107,10 +107,10 @@ pub trait ClientService: Send + Sync + 'static {
         Ok(Box::new(()))
     }
 
-    /// Returns the budget for requests and the counter of unread bytes, if the service owns that memory.
-    /// The budget then replaces [`ClientLimits::request_bytes_total_max`].
+    /// Returns the ledger and the counter of unread bytes, if the service owns that memory.
+    /// The ledger then replaces [`ClientLimits::request_bytes_total_max`].
     #[doc(hidden)]
-    fn memory(&self) -> Option<(Budget, Arc<AtomicUsize>)> {
+    fn memory(&self) -> Option<(Arc<Ledger>, Arc<AtomicUsize>)> {
         None
     }
 
@@ -265,7 +265,7 @@ pub(crate) struct ListenerShared {
     pub(crate) limits: ClientLimits,
     pub(crate) service: Arc<dyn ClientService>,
     /// The memory for the requests on all connections.
-    pub(crate) request_bytes: Budget,
+    pub(crate) ledger: Arc<Ledger>,
     /// Permits for watches, on all connections.
     pub(crate) watches: Arc<Semaphore>,
     /// Permits for relays, on all connections.
@@ -351,8 +351,9 @@ impl ClientListener {
             .map_err(|cause| StartError::Bind { address: bind, cause })?;
         let (entrance, tunnelled) = TcpEntrance::new(Protocol::Client, credentials)
             .map_err(|cause| StartError::Bind { address: bind, cause })?;
-        let own_budget = || Budget::without_reserve(limits.request_bytes_total_max.max(limits.frame_bytes_max()));
-        let (request_bytes, unread_bytes) = service.memory().unwrap_or_else(|| (own_budget(), Arc::default()));
+        let request_bytes = limits.request_bytes_total_max.max(limits.frame_bytes_max());
+        let own_ledger = || Ledger::new(Plan::without_reserves().with_limit(Resource::Requests, request_bytes), ());
+        let (ledger, unread_bytes) = service.memory().unwrap_or_else(|| (Arc::new(own_ledger()), Arc::default()));
         let watches = Arc::new(Semaphore::new(limits.watches_total_max));
         let unread = Arc::new(Unread::new(limits.not_taken_max, limits.unread_bytes_max, unread_bytes));
         let draining = watch::Sender::new(false);
@@ -362,7 +363,7 @@ impl ClientListener {
             enrolments: Arc::new(Semaphore::new(ENROLMENTS_MAX)),
             limits,
             service,
-            request_bytes,
+            ledger,
             watches,
             relays: Semaphore::new(RELAYS_MAX),
             unread,

@@ -1,5 +1,6 @@
 //! The client protocol: a client's connection, and the port on which a node serves clients.
 
+pub(crate) mod activity;
 pub(crate) mod admin;
 pub(crate) mod codec;
 pub(crate) mod connection;
@@ -10,6 +11,5 @@ pub(crate) mod relay;
 pub(crate) mod renewal;
 pub(crate) mod requests;
 pub(crate) mod response_stream;
-pub(crate) mod sharing;
 pub(crate) mod watch;
 pub(crate) mod watch_stream;

@@ -6,19 +6,20 @@
 //! even when the flow-control windows are full.
 //!
 //! One batch may be as large as a value, so the bytes that wait on all streams together are bounded
-//! too. Above that bound a stream is reset once a frame has waited for a few seconds.
+//! too. Above that bound, or while other watches wait for memory, a client must read every few seconds.
 
-use crate::client::sharing::activity::InProgress;
+use crate::client::activity::InProgress;
 use crate::quic::error::RefusalCode;
 use crate::quic::frame::put_frame;
 use bytes::{Bytes, BytesMut};
+use protocol::internal::sharing::STALL_TIME_MAX;
 use quinn::{SendStream, WriteError};
 use std::future::Future;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
 
 /// Why nothing more can be sent for a scan or a watch.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -34,9 +35,6 @@ pub enum AnswerClosed {
         after: Duration,
     },
 }
-
-/// The approximate maximum time for which a frame waits while the waiting bytes exceed their limit.
-const WAIT_MAX_OVER_LIMIT: Duration = Duration::from_secs(2);
 
 /// Limits how long frames wait for clients that do not read, and counts their bytes.
 pub(crate) struct Unread {
@@ -61,19 +59,24 @@ impl Unread {
     }
 
     /// Sends bytes that are counted already, and waits for the client within the limits.
-    pub(crate) async fn write(&self, stream: &mut SendStream, pieces: &mut [Bytes]) -> Result<(), AnswerClosed> {
-        let begun = Instant::now();
-        let mut writing = pin!(stream.write_all_chunks(pieces));
-        loop {
-            let left = self.not_taken_max.saturating_sub(begun.elapsed());
-            match tokio::time::timeout(left.min(WAIT_MAX_OVER_LIMIT), &mut writing).await {
-                Ok(written) => return written.map_err(AnswerClosed::Ended),
-                Err(_) if begun.elapsed() >= self.not_taken_max || self.is_over_limit() => {
-                    return Err(AnswerClosed::NotTaken { after: begun.elapsed() });
-                }
-                Err(_) => {}
+    pub(crate) async fn write(
+        &self,
+        stream: &mut SendStream,
+        pieces: &mut [Bytes],
+        blocks_others: impl Fn() -> bool,
+    ) -> Result<(), AnswerClosed> {
+        let mut progress_at = Instant::now();
+        let mut next = 0;
+        while next < pieces.len() {
+            let left = self.not_taken_max.saturating_sub(progress_at.elapsed());
+            if let Ok(written) = timeout(left.min(STALL_TIME_MAX), stream.write_chunks(&mut pieces[next..])).await {
+                next += written.map_err(AnswerClosed::Ended)?.chunks;
+                progress_at = Instant::now();
+            } else if progress_at.elapsed() >= self.not_taken_max || self.is_over_limit() || blocks_others() {
+                return Err(AnswerClosed::NotTaken { after: progress_at.elapsed() });
             }
         }
+        Ok(())
     }
 
     pub(crate) fn is_over_limit(&self) -> bool {
@@ -134,10 +137,14 @@ impl ResponseStream {
     }
 
     /// Sends a frame given in pieces, and waits until flow control allows it to be written.
-    pub(crate) async fn write(&mut self, pieces: &mut [Bytes]) -> Result<(), AnswerClosed> {
+    pub(crate) async fn write(
+        &mut self,
+        pieces: &mut [Bytes],
+        blocks_others: impl Fn() -> bool,
+    ) -> Result<(), AnswerClosed> {
         let unread = self.unread.clone();
         let _waiting = Waiting::new(&unread, pieces.iter().map(Bytes::len).sum());
-        let written = unread.write(&mut self.stream, pieces).await;
+        let written = unread.write(&mut self.stream, pieces, blocks_others).await;
         if let Err(AnswerClosed::NotTaken { .. }) = written {
             self.reset(RefusalCode::NotTaken);
         }
@@ -148,7 +155,7 @@ impl ResponseStream {
     pub(crate) async fn write_frame(&mut self, kind: u8, body: &impl prost::Message) -> Result<(), AnswerClosed> {
         let mut out = BytesMut::new();
         put_frame(&mut out, kind, self.request, body);
-        self.write(&mut [out.freeze()]).await
+        self.write(&mut [out.freeze()], || false).await
     }
 
     /// Ends the stream after the last response.

@@ -14,6 +14,7 @@ use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 use protocol::internal::Source;
+use protocol::internal::sharing::{Account, Reservation, Resource, keeping};
 use protocol::proto::client as wire;
 use std::future::Future;
 use std::sync::Arc;
@@ -64,11 +65,23 @@ impl EncodedWatchEvent {
 #[derive(Debug)]
 pub struct WatchFrame(Vec<Bytes>);
 
+impl WatchFrame {
+    /// Keeps the memory reserved until the client has acknowledged the whole reply.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn holding(mut self, memory: Reservation) -> WatchFrame {
+        let last = self.0.pop().map(|last| keeping(last, memory));
+        self.0.extend(last);
+        self
+    }
+}
+
 /// Sends the replies to one watch. Dropping it resets the stream, which the client sees as a
 /// failure, because a watch has no normal end.
 pub struct WatchResponder {
     pub(crate) stream: ResponseStream,
     pub(crate) source: Arc<Source>,
+    pub(crate) account: Account,
 }
 
 impl WatchResponder {
@@ -109,7 +122,7 @@ impl WatchResponder {
     /// allows. The watch should then end.
     pub async fn send(&mut self, reply: WatchFrame) -> Result<(), AnswerClosed> {
         let WatchFrame(mut pieces) = reply;
-        self.stream.write(&mut pieces).await
+        self.stream.write(&mut pieces, || self.account.is_contended(Resource::Events)).await
     }
 
     /// Ends the watch with an error.

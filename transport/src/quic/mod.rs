@@ -101,7 +101,7 @@ const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 // are sixteen of them.
 const PEER_STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const PEER_WINDOW_BYTES: u32 = 16 << 20;
-const CLIENT_STREAM_WINDOW_BYTES: u32 = 512 << 10;
+pub(crate) const CLIENT_STREAM_WINDOW_BYTES: u32 = 512 << 10;
 const CLIENT_WINDOW_BYTES: u32 = 8 << 20;
 
 /// The maximum number of bidirectional streams that the other side may have open at once, for

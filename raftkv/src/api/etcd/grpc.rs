@@ -14,7 +14,6 @@ use super::errors::{limit_reached, request_too_large, status_of, timed_out, try_
 use super::methods::{Handler, METHODS, Method};
 use super::{ClientLink, EtcdApi, EtcdService, Messages};
 use crate::service::gate::{Api, Caller, Intent, Operation, Principal, Refusal, Ticket};
-use crate::service::sharing::accounts::note_limit;
 use crate::service::sharing::background;
 use axum::body::Body;
 use axum::http::request::Parts;
@@ -27,24 +26,17 @@ use futures_util::stream::{Stream, StreamExt, iter};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use prost::Message;
-use protocol::internal::CallerKey;
-use replica::internal::shares::Slot;
+use protocol::internal::sharing::{Account, Reservation, Resource, keeping};
+use replica::internal::service::SMALL_RESPONSE_BYTES_MAX;
 use std::convert::Infallible;
 use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
-use transport::internal::{Budget, Reservation, keeping};
 
-/// The number of concurrent calls that go to whoever asks first, including calls whose response has not
-/// been read yet. Further calls, logins and streams that have no end have shared limits.
-const FIRST_CALLS_MAX: usize = 28_672;
-/// The same while memory is short, because the limit on calls is all that bounds small messages.
-const FIRST_CALLS_MIN: usize = 1024;
 /// Requests and responses up to this size are limited only by the number of calls, so they succeed
 /// while large messages use up the memory budget.
-pub(crate) const SMALL_BYTES_MAX: usize = 8 << 10;
+pub(crate) const SMALL_BYTES_MAX: usize = SMALL_RESPONSE_BYTES_MAX;
 /// A larger response is encoded on a background thread, because other calls would wait for milliseconds.
 const FOREGROUND_BYTES_MAX: usize = 4 << 20;
 /// The maximum size of a message on a request stream. It fits two keys of the largest configurable
@@ -65,130 +57,81 @@ pub(crate) enum Encoded {
     Parts(Messages<Bytes>),
 }
 
-/// The limits on concurrent gRPC calls and on the memory for their requests and responses.
-pub(super) struct CallLimits {
-    pub(super) request_bytes_max: usize,
-    calls: Arc<Semaphore>,
-    requests: Budget,
-    answers: Budget,
+/// Reserves memory for a response, and only then encodes it. The memory counts until the client has read the
+/// response. Returns `None` if the account has used up its share.
+pub(super) fn hold_message(account: &Account, length: usize, message: &impl Message) -> Option<Bytes> {
+    let prefix = u32::try_from(length).ok()?;
+    if length <= SMALL_BYTES_MAX {
+        return Some(prefixed(prefix, length, message));
+    }
+    account.try_take(Resource::Responses, length).map(|memory| keeping(prefixed(prefix, length, message), memory))
 }
 
-impl CallLimits {
-    pub(super) fn new(request_bytes_max: u64, requests: Budget, answers: Budget) -> CallLimits {
-        CallLimits {
-            request_bytes_max: usize::try_from(request_bytes_max).expect("it is at most 32 MiB, checked"),
-            calls: Arc::new(Semaphore::new(FIRST_CALLS_MAX)),
-            requests,
-            answers,
+/// Reads the only message of a request, with its prefix.
+///
+/// This does not wait for memory, because unread requests would fill the connection's
+/// flow-control window and block the requests that already have their memory.
+async fn read(
+    reserve: impl Fn(usize) -> Result<Option<Reservation>, Status>,
+    body: Body,
+    bytes_max: usize,
+) -> Result<(Bytes, Option<Reservation>), Status> {
+    let malformed = || Status::internal("grpc: the request is not exactly one message");
+    let (mut parts, mut message) = (body.into_data_stream(), BytesMut::new());
+    let (mut total, mut memory) = (None, None);
+    while let Some(part) = parts.next().await {
+        message.extend_from_slice(&part.map_err(|error| Status::cancelled(error.to_string()))?);
+        if total.is_none()
+            && let Some(length) = announced_length(&message, bytes_max)?
+        {
+            memory = reserve(length)?;
+            total = Some(PREFIX_BYTES + length);
+            message.reserve((PREFIX_BYTES + length).saturating_sub(message.len()));
+        }
+        if total.is_some_and(|total| message.len() > total) {
+            return Err(malformed());
         }
     }
-
-    /// Takes one of the slots that go to whoever asks first.
-    fn take_first_call(&self, is_memory_short: impl FnOnce() -> bool) -> Option<OwnedSemaphorePermit> {
-        let used = FIRST_CALLS_MAX - self.calls.available_permits();
-        (used < FIRST_CALLS_MIN || !is_memory_short()).then(|| self.calls.clone().try_acquire_owned().ok())?
-    }
-
-    /// Reserves memory for a response, and only then encodes it. The memory counts until the client has read
-    /// the response. Returns `None` if the budget is exhausted.
-    pub(super) fn hold(&self, caller: CallerKey, length: usize, encode: impl FnOnce() -> Bytes) -> Option<Bytes> {
-        if length <= SMALL_BYTES_MAX {
-            return Some(encode());
-        }
-        self.answers.try_take(caller, length).map(|memory| keeping(encode(), memory))
-    }
-
-    /// Reserves memory for one of many parts of a response that could also be read again. Such parts leave
-    /// half of the budget to the responses that have no such choice.
-    pub(super) fn reserve_part(&self, caller: CallerKey, bytes: usize) -> Option<Reservation> {
-        self.answers.try_take(caller, bytes).filter(|_| self.answers.has_plenty())
-    }
-
-    /// Like [`hold`](CallLimits::hold) for a whole message.
-    pub(super) fn hold_message(&self, caller: CallerKey, length: usize, message: &impl Message) -> Option<Bytes> {
-        let prefix = u32::try_from(length).ok()?;
-        self.hold(caller, length, || prefixed(prefix, length, message))
-    }
-
-    /// Reads the only message of a request, with its prefix.
-    ///
-    /// This does not wait for memory, because unread requests would fill the connection's
-    /// flow-control window and block the requests that already have their memory.
-    async fn read(
-        &self,
-        client: &Caller,
-        body: Body,
-        bytes_max: usize,
-    ) -> Result<(Bytes, Option<Reservation>), Status> {
-        let malformed = || Status::internal("grpc: the request is not exactly one message");
-        let (mut parts, mut message) = (body.into_data_stream(), BytesMut::new());
-        let (mut total, mut memory) = (None, None);
-        while let Some(part) = parts.next().await {
-            message.extend_from_slice(&part.map_err(|error| Status::cancelled(error.to_string()))?);
-            if total.is_none()
-                && let Some(length) = announced_length(&message, bytes_max)?
-            {
-                memory = self.take_for_request(client, length)?;
-                total = Some(PREFIX_BYTES + length);
-                message.reserve((PREFIX_BYTES + length).saturating_sub(message.len()));
-            }
-            if total.is_some_and(|total| message.len() > total) {
-                return Err(malformed());
-            }
-        }
-        if total == Some(message.len()) { Ok((message.freeze(), memory)) } else { Err(malformed()) }
-    }
-
-    /// Converts a compressed message from [`read`](CallLimits::read) to an uncompressed one.
-    pub(super) fn decompress(
-        &self,
-        client: &Caller,
-        message: &[u8],
-        headers: &HeaderMap,
-        bytes_max: usize,
-    ) -> Result<(Bytes, Option<Reservation>), Status> {
-        match (message[0], headers.get("grpc-encoding").map(HeaderValue::as_bytes)) {
-            (1, Some(b"gzip")) => {}
-            (1, None | Some(b"identity")) => {
-                return Err(Status::internal("grpc: compressed flag set with identity or empty encoding"));
-            }
-            (1, Some(other)) => {
-                let text = format!("grpc: the encoding \"{}\" is not supported; use gzip", other.escape_ascii());
-                return Err(Status::unimplemented(text));
-            }
-            (flag, _) => return Err(Status::internal(format!("grpc: received unexpected payload format {flag}"))),
-        }
-        let (mut decoder, mut plain) = (MultiGzDecoder::new(&message[PREFIX_BYTES..]), vec![0; PREFIX_BYTES]);
-        let mut read_beyond = |total: usize| {
-            let wanted = (PREFIX_BYTES + total + 1).saturating_sub(plain.len());
-            let read = decoder.by_ref().take(wanted as u64).read_to_end(&mut plain);
-            read.map(|_| plain.len() - PREFIX_BYTES)
-                .map_err(|error| Status::internal(format!("grpc: failed to decompress the received message: {error}")))
-        };
-        let is_large = read_beyond(SMALL_BYTES_MAX)? > SMALL_BYTES_MAX;
-        // The size is not known before the end, so a large message first reserves the maximum.
-        let mut memory = self.take_for_request(client, if is_large { bytes_max } else { 0 })?;
-        let length = read_beyond(bytes_max)?;
-        let Some(prefix) = u32::try_from(length).ok().filter(|_| length <= bytes_max) else {
-            let text = format!("grpc: received message after decompression larger than max {bytes_max}");
-            return Err(Status::resource_exhausted(text));
-        };
-        plain[1..PREFIX_BYTES].copy_from_slice(&prefix.to_be_bytes());
-        plain.shrink_to_fit();
-        memory.iter_mut().for_each(|memory| memory.shrink_to(length));
-        Ok((plain.into(), memory))
-    }
-
-    fn take_for_request(&self, client: &Caller, bytes: usize) -> Result<Option<Reservation>, Status> {
-        let reason = "this client has used up its share of the node's memory for requests";
-        let take = || self.requests.try_take(client.key(), bytes).ok_or_else(|| refusal(client, reason));
-        (bytes > SMALL_BYTES_MAX).then(take).transpose()
-    }
+    if total == Some(message.len()) { Ok((message.freeze(), memory)) } else { Err(malformed()) }
 }
 
-fn refusal(client: &Caller, reason: &str) -> Status {
-    note_limit(client.source.as_ref(), reason);
-    limit_reached(reason)
+/// Converts a compressed message from [`read`] to an uncompressed one.
+pub(super) fn decompress(
+    reserve: impl Fn(usize) -> Result<Option<Reservation>, Status>,
+    message: &[u8],
+    headers: &HeaderMap,
+    bytes_max: usize,
+) -> Result<(Bytes, Option<Reservation>), Status> {
+    match (message[0], headers.get("grpc-encoding").map(HeaderValue::as_bytes)) {
+        (1, Some(b"gzip")) => {}
+        (1, None | Some(b"identity")) => {
+            return Err(Status::internal("grpc: compressed flag set with identity or empty encoding"));
+        }
+        (1, Some(other)) => {
+            let text = format!("grpc: the encoding \"{}\" is not supported; use gzip", other.escape_ascii());
+            return Err(Status::unimplemented(text));
+        }
+        (flag, _) => return Err(Status::internal(format!("grpc: received unexpected payload format {flag}"))),
+    }
+    let (mut decoder, mut plain) = (MultiGzDecoder::new(&message[PREFIX_BYTES..]), vec![0; PREFIX_BYTES]);
+    let mut read_beyond = |total: usize| {
+        let wanted = (PREFIX_BYTES + total + 1).saturating_sub(plain.len());
+        let read = decoder.by_ref().take(wanted as u64).read_to_end(&mut plain);
+        read.map(|_| plain.len() - PREFIX_BYTES)
+            .map_err(|error| Status::internal(format!("grpc: failed to decompress the received message: {error}")))
+    };
+    let is_large = read_beyond(SMALL_BYTES_MAX)? > SMALL_BYTES_MAX;
+    // The size is not known before the end, so a large message first reserves the maximum.
+    let mut memory = reserve(if is_large { bytes_max } else { 0 })?;
+    let length = read_beyond(bytes_max)?;
+    let Some(prefix) = u32::try_from(length).ok().filter(|_| length <= bytes_max) else {
+        let text = format!("grpc: received message after decompression larger than max {bytes_max}");
+        return Err(Status::resource_exhausted(text));
+    };
+    plain[1..PREFIX_BYTES].copy_from_slice(&prefix.to_be_bytes());
+    plain.shrink_to_fit();
+    memory.iter_mut().for_each(|memory| memory.resize(length));
+    Ok((plain.into(), memory))
 }
 
 /// Whether the method at this path takes a stream of requests.
@@ -280,8 +223,7 @@ impl EtcdApi {
             Handler::Duplex(handler) => return Ok(handler(self, headers.clone(), body).await),
             Handler::Single(handler) => handler,
         };
-        let limits = &self.limits;
-        let caller = self.ticket.caller();
+        let reserve = |bytes| self.take_for_request(bytes);
         // The tickets of these calls have slots of their own.
         let slot = if matches!(method.operation, Operation::LogIn | Operation::Observe) {
             Either::Left(self.ticket.clone())
@@ -291,13 +233,13 @@ impl EtcdApi {
         // These two membership requests contain a list, which takes more memory once it is decoded.
         let has_list = method.path.ends_with("/MemberAdd") || method.path.ends_with("/MemberUpdate");
         let is_small = has_list || method.operation == Operation::LogIn;
-        let bytes_max = if is_small { SMALL_BYTES_MAX } else { limits.request_bytes_max + EXCESS_BYTES_MAX };
-        let read = tokio::time::timeout(REQUEST_TIMEOUT, limits.read(caller, body, bytes_max));
+        let bytes_max = if is_small { SMALL_BYTES_MAX } else { self.request_bytes_max + EXCESS_BYTES_MAX };
+        let read = tokio::time::timeout(REQUEST_TIMEOUT, read(reserve, body, bytes_max));
         let (message, _memory) = match read.await.map_err(|_| timed_out())?? {
             (message, memory) if message[0] == 0 => (message, memory),
-            (compressed, _memory) => limits.decompress(caller, &compressed, headers, bytes_max)?,
+            (compressed, _memory) => decompress(reserve, &compressed, headers, bytes_max)?,
         };
-        if message.len() - PREFIX_BYTES > limits.request_bytes_max {
+        if message.len() - PREFIX_BYTES > self.request_bytes_max {
             return Err(request_too_large());
         }
         Ok(match handler(self, message).await? {
@@ -306,12 +248,28 @@ impl EtcdApi {
         })
     }
 
-    fn take_slot(&self) -> Result<Either<OwnedSemaphorePermit, Box<Slot>>, Status> {
-        if let Some(permit) = self.limits.take_first_call(|| self.gate.memory().pressure.is_short()) {
-            return Ok(Either::Left(permit));
-        }
-        let slot = self.gate.shared_limits().last_calls.take(&self.ticket.caller().holder());
-        slot.map(|slot| Either::Right(Box::new(slot))).map_err(|why| refusal(self.ticket.caller(), &why.to_string()))
+    fn take_slot(&self) -> Result<Reservation, Status> {
+        let slot = self.gate.ledger().admit(self.ticket.account(), Resource::EtcdCalls);
+        slot.map_err(|used_up| self.refusal(&used_up.to_string()))
+    }
+
+    pub(super) fn take_for_request(&self, bytes: usize) -> Result<Option<Reservation>, Status> {
+        let reason = "this client has used up its share of the node's memory for requests";
+        let take = || self.ticket.account().try_take(Resource::Requests, bytes).ok_or_else(|| self.refusal(reason));
+        (bytes > SMALL_BYTES_MAX).then(take).transpose()
+    }
+
+    /// Reserves memory for one of many parts of a response that could also be read again. Such parts leave
+    /// half of the limit to the responses that have no such choice.
+    pub(super) fn reserve_part(&self, bytes: usize) -> Option<Reservation> {
+        let ledger = self.gate.ledger();
+        let has_plenty = ledger.used(Resource::Responses) + bytes <= ledger.limit(Resource::Responses) / 2;
+        has_plenty.then(|| self.ticket.account().try_take(Resource::Responses, bytes))?
+    }
+
+    fn refusal(&self, reason: &str) -> Status {
+        self.gate.note_limit(self.ticket.account(), reason);
+        limit_reached(reason)
     }
 
     pub(super) async fn encode_transaction(&self, message: Bytes) -> Result<Encoded, Status> {
@@ -322,16 +280,16 @@ impl EtcdApi {
 
     /// Encodes a response, unless the budget is exhausted. A read-only transaction `has_waited` for its memory.
     pub(super) async fn encode(&self, message: impl Message + 'static, has_waited: bool) -> Result<Encoded, Status> {
-        let (caller, length, budget) = (self.ticket.caller().key(), message.encoded_len(), &self.limits.answers);
+        let length = message.encoded_len();
         let lost = || status_of(self.ticket.admitted.lose_response());
         let prefix = u32::try_from(length).map_err(|_| lost())?;
         if length <= SMALL_BYTES_MAX {
             return Ok(Encoded::Whole(prefixed(prefix, length, &message)));
         }
         let memory = if has_waited {
-            budget.take_again(caller, length)
+            self.ticket.account().charge(Resource::Responses, length)
         } else {
-            budget.try_take(caller, length).ok_or_else(lost)?
+            self.ticket.account().try_take(Resource::Responses, length).ok_or_else(lost)?
         };
         let encode = move || Encoded::Whole(keeping(prefixed(prefix, length, &message), memory));
         if length <= FOREGROUND_BYTES_MAX { Ok(encode()) } else { background::spawn(encode).await.map_err(|_| lost()) }
@@ -409,10 +367,11 @@ mod tests {
     use super::*;
     use flate2::Compression;
     use flate2::read::GzEncoder;
+    use protocol::internal::sharing::{Ledger, Plan};
     use tonic::Code;
 
-    fn limits_of(bytes: usize) -> CallLimits {
-        CallLimits::new(1 << 20, Budget::new(bytes), Budget::new(bytes))
+    fn account_with(resource: Resource, limit: usize) -> Account {
+        Ledger::new(Plan::of(1 << 30).with_limit(resource, limit), ()).account(None).clone()
     }
 
     fn message(length: u32) -> Vec<u8> {
@@ -421,24 +380,24 @@ mod tests {
 
     #[tokio::test]
     async fn a_request_is_one_message_however_it_is_cut() {
-        let limits = limits_of(1 << 28);
         let bytes = iter(message(9)).map(|byte| Ok::<_, Infallible>(vec![byte]));
-        assert_eq!(limits.read(&Caller::LOCAL, Body::from_stream(bytes), 9).await.unwrap().0, message(9));
+        assert_eq!(read(|_| Ok(None), Body::from_stream(bytes), 9).await.unwrap().0, message(9));
         for malformed in [vec![], vec![0; 4], message(9)[..13].to_vec(), message(9).repeat(2)] {
-            assert_eq!(limits.read(&Caller::LOCAL, malformed.into(), 9).await.unwrap_err().code(), Code::Internal);
+            assert_eq!(read(|_| Ok(None), malformed.into(), 9).await.unwrap_err().code(), Code::Internal);
         }
-        let refused = limits.read(&Caller::LOCAL, message(10)[..PREFIX_BYTES].to_vec().into(), 9).await.unwrap_err();
+        let refused = read(|_| Ok(None), message(10)[..PREFIX_BYTES].to_vec().into(), 9).await.unwrap_err();
         assert_eq!(refused.message(), "grpc: received message larger than max (10 vs. 9)");
     }
 
     #[test]
     fn a_compressed_request_is_limited_by_its_uncompressed_size() {
-        let limits = limits_of(20_000);
+        let account = account_with(Resource::Requests, 20_000);
+        let reserve = |bytes| account.try_take(Resource::Requests, bytes).map(Some).ok_or_else(|| limit_reached(""));
         let mut compressed = vec![1, 0, 0, 0, 0];
         GzEncoder::new(&[7; 20_000][..], Compression::fast()).read_to_end(&mut compressed).unwrap();
         let decompress = |message: &[u8], encoding: &str, bytes_max| {
             let headers = HeaderMap::from_iter([("grpc-encoding".parse().unwrap(), encoding.parse().unwrap())]);
-            limits.decompress(&Caller::LOCAL, message, &headers, bytes_max).map_err(|status| status.code())
+            decompress(reserve, message, &headers, bytes_max).map_err(|status| status.code())
         };
         let first = decompress(&compressed, "gzip", 20_000).unwrap();
         assert_eq!(first.0, message(20_000));
@@ -450,20 +409,13 @@ mod tests {
         assert_eq!(decompress(&compressed, "snappy", 20_000).unwrap_err(), Code::Unimplemented);
     }
 
-    #[tokio::test]
-    async fn small_calls_pass_while_large_ones_take_all_the_room() {
-        let limits = limits_of(20_000);
-        let client = Caller::LOCAL;
-        let read = |length| limits.read(&client, message(length).into(), 1 << 20);
-        let first = read(20_000).await.unwrap();
-        assert_eq!(read(20_000).await.unwrap_err().message(), "etcdserver: too many requests");
-        read(100).await.unwrap();
-        drop(first);
-        read(20_000).await.unwrap();
-        let calls: Vec<_> = std::iter::from_fn(|| limits.take_first_call(|| true)).collect();
-        assert!(calls.len() == FIRST_CALLS_MIN && limits.take_first_call(|| false).is_some());
-        let hold = |length| limits.hold(client.key(), length as usize, || message(length).into());
-        let _unread = hold(20_000).unwrap();
-        assert!(hold(100).is_some() && hold(20_000).is_none());
+    #[test]
+    fn small_responses_pass_while_large_ones_take_all_the_memory() {
+        let account = account_with(Resource::Responses, 20_000);
+        let hold = |length| hold_message(&account, length, &vec![7; length]);
+        let unread = hold(20_000).unwrap();
+        assert!(hold(8000).is_some() && hold(20_000).is_none());
+        drop(unread);
+        assert!(hold(20_000).is_some());
     }
 }

@@ -53,7 +53,6 @@ use crate::maintenance::diagnostics::Diagnostics;
 use crate::maintenance::{Downloads, Maintenance};
 use axum::http::{HeaderMap, header};
 use etcd_api::etcdserverpb::ResponseHeader;
-use grpc::CallLimits;
 use kv::page_counts::PageCounts;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -80,7 +79,7 @@ pub(crate) struct EtcdService {
     downloads: Arc<Downloads>,
     diagnostics: Arc<Diagnostics>,
     metrics: Option<Arc<GrpcMetrics>>,
-    limits: CallLimits,
+    request_bytes_max: usize,
     /// The maximum number of comparisons in a transaction, and of operations in each branch. A
     /// nested transaction shares this limit with the transactions that enclose it.
     operations_max: usize,
@@ -125,7 +124,6 @@ impl EtcdService {
         grpc: Option<Arc<GrpcMetrics>>,
     ) -> Self {
         let Configuration { node, api, .. } = config;
-        let memory = gate.memory();
         EtcdService {
             // Zero would mean that there is no cluster.
             cluster_id: xxh3_64(config.cluster.id.as_bytes()).max(1),
@@ -135,7 +133,7 @@ impl EtcdService {
             downloads: tasks.downloads.clone(),
             diagnostics: tasks.diagnostics.clone(),
             metrics: grpc,
-            limits: CallLimits::new(config.etcd_request_bytes_max(), memory.requests.clone(), memory.responses.clone()),
+            request_bytes_max: usize::try_from(config.etcd_request_bytes_max()).expect("it is at most 32 MiB, checked"),
             operations_max: api.etcd_operations_max() as usize,
             progress_interval_ms: node.etcd_progress_interval_ms.unwrap_or(PROGRESS_INTERVAL_MS),
             page_counts: PageCounts::default(),

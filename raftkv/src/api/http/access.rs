@@ -6,8 +6,7 @@
 use super::HttpApi;
 use crate::api::etcd::{ClientLink, login_token};
 use crate::clock::wall_clock_ms;
-use crate::service::gate::{Api, Caller, Intent, Operation, Principal, Refusal, Ticket};
-use crate::service::sharing::accounts::Accounts;
+use crate::service::gate::{Api, Caller, Gate, Intent, Operation, Principal, Refusal, Ticket};
 use axum::body::{Body, HttpBody};
 use axum::http::request::Parts;
 use axum::http::uri::Authority;
@@ -54,7 +53,7 @@ impl Connection {
     }
 
     /// Returns the source of the requests of this principal. A connection counts for each of its users.
-    fn source_of(&self, principal: &Principal, accounts: &Accounts) -> Result<Arc<Source>, Refusal> {
+    fn source_of(&self, principal: &Principal, gate: &Gate) -> Result<Arc<Source>, Refusal> {
         let name = if let Principal::User(name) | Principal::Monitor(name) = principal { Some(name) } else { None };
         if name.is_none() || name == self.link.source.name() {
             return Ok(self.link.source.clone());
@@ -64,7 +63,7 @@ impl Connection {
             return Ok(source.clone());
         }
         let source = Source::new(name.cloned(), Some(self.address));
-        accounts.connect(&source).map_err(|quota| Refusal::Busy(quota.to_string()))?;
+        gate.connect(&source).map_err(Refusal::Busy)?;
         Ok(other.insert(Arc::new(source)).clone())
     }
 
@@ -121,7 +120,7 @@ impl HttpApi {
     ) -> Result<Ticket, Refusal> {
         let identified = self.identify(connection, head, api, operation).await;
         let principal = identified.unwrap_or_else(|refusal| Principal::Stranger(Box::new(refusal)));
-        let source = Some(connection.source_of(&principal, &self.gate.accounts)?);
+        let source = Some(connection.source_of(&principal, &self.gate)?);
         self.gate.enter(Caller { principal, source, api }, Intent::Route(operation)).await
     }
 

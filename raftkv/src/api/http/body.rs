@@ -1,6 +1,7 @@
 //! Reads request bodies and holds response bodies within the memory limits.
 
 use super::HttpApi;
+use super::connection::backlog::BUFFERED_BYTES;
 use super::limits::BODY_TIMEOUT;
 use super::problem::Problem;
 use crate::service::gate::{Refusal, Ticket};
@@ -8,11 +9,10 @@ use axum::body::{Body, HttpBody, to_bytes};
 use axum::http::StatusCode;
 use bytes::Bytes;
 use http_body_util::LengthLimitError;
-use protocol::internal::CallerKey;
+use protocol::internal::sharing::{Account, Reservation, Resource, keeping};
 use replica::internal::service::SMALL_RESPONSE_BYTES_MAX;
 use std::error::Error;
 use std::time::Duration;
-use transport::internal::{Budget, Reservation, keeping};
 
 impl HttpApi {
     /// Reads a value once memory is available for it.
@@ -34,25 +34,28 @@ impl HttpApi {
     /// Returns a response body that counts against the budget until the client has read it. A large response
     /// `has_waited` for that memory if it is the value of a get.
     pub(super) fn hold(&self, ticket: &Ticket, bytes: Bytes, has_waited: bool) -> Result<Bytes, Refusal> {
-        let budget = &self.gate.memory().responses;
-        let caller = ticket.caller().key();
+        let account = ticket.account();
         // A client must learn the outcome of its write, if that costs as little as an error would.
         let is_owed =
             if bytes.len() <= SMALL_RESPONSE_BYTES_MAX { ticket.admitted.may_have_written() } else { has_waited };
-        let memory =
-            if is_owed { Some(budget.take_again(caller, bytes.len())) } else { budget.try_take(caller, bytes.len()) };
+        let memory = if is_owed {
+            Some(account.charge(Resource::Responses, bytes.len()))
+        } else {
+            account.try_take(Resource::Responses, bytes.len())
+        };
         memory.map(|memory| keeping(bytes, memory)).ok_or_else(|| ticket.fail(ticket.admitted.lose_response()))
     }
 
-    fn reader(&self, ticket: &Ticket) -> BodyReader<'_> {
-        BodyReader { budget: &self.gate.memory().requests, caller: ticket.caller().key() }
+    fn reader<'a>(&self, ticket: &'a Ticket) -> BodyReader<'a> {
+        BodyReader { account: ticket.account(), limit: self.gate.ledger().plan().limit(Resource::Requests) }
     }
 }
 
 /// Reads the bodies of one caller.
 struct BodyReader<'a> {
-    budget: &'a Budget,
-    caller: CallerKey,
+    account: &'a Account,
+    /// A body of unknown length reserves no more than this, so that it leaves the reserve to other callers.
+    limit: usize,
 }
 
 impl BodyReader<'_> {
@@ -81,18 +84,21 @@ impl BodyReader<'_> {
             return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", detail));
         }
         let read = async {
-            let bytes = size.upper().unwrap_or(bytes_max).min(bytes_max);
-            let memory = self.budget.take(self.caller, usize::try_from(bytes).unwrap_or(usize::MAX)).await;
             let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
-            (to_bytes(body, bytes_max).await, memory)
+            let length = size.exact().and_then(|length| usize::try_from(length).ok());
+            let bytes = length.unwrap_or(bytes_max.min(self.limit));
+            let mut memory = self.account.take_for_request(bytes, bytes.min(BUFFERED_BYTES)).await?;
+            let read = to_bytes(body, bytes_max).await.inspect(|bytes| memory.resize(bytes.len()));
+            Some(read.map(|bytes| (bytes, memory)))
         };
         match tokio::time::timeout(timeout, read).await {
-            Ok((Ok(bytes), memory)) => Ok((bytes, memory)),
-            Ok((Err(error), _)) if error.source().is_some_and(|cause| cause.is::<LengthLimitError>()) => {
+            Ok(Some(Ok(read))) => Ok(read),
+            Ok(None) => Err(Problem::unavailable("too many requests wait for this node's memory; retry in a moment")),
+            Ok(Some(Err(error))) if error.source().is_some_and(|cause| cause.is::<LengthLimitError>()) => {
                 let detail = format!("the {what} exceeds the limit of {bytes_max} bytes");
                 Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", detail))
             }
-            Ok((Err(error), _)) => Err(Problem::invalid(format!("the {what} was not received completely: {error}"))),
+            Ok(Some(Err(error))) => Err(Problem::invalid(format!("the {what} was not received completely: {error}"))),
             Err(_) => {
                 let detail = format!("the body did not arrive within {} s", timeout.as_secs());
                 Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", detail))
@@ -106,10 +112,15 @@ mod tests {
     use super::*;
     use axum::response::IntoResponse;
     use futures_util::{FutureExt, stream};
+    use protocol::internal::sharing::{Ledger, Plan};
     use std::convert::Infallible;
     use std::pin::pin;
 
     const KIB: u64 = 1 << 10;
+
+    fn account_with(limit: usize) -> Account {
+        Ledger::new(Plan::of(1 << 30).with_limit(Resource::Requests, limit), ()).account(None).clone()
+    }
 
     fn zeros(bytes: u64) -> Vec<u8> {
         vec![0; usize::try_from(bytes).unwrap()]
@@ -121,8 +132,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_body_has_as_many_bytes_as_are_allowed() {
-        let budget = Budget::new(1 << 20);
-        let memory = BodyReader { budget: &budget, caller: CallerKey([1, 2, 3]) };
+        let account = &account_with(1 << 20);
+        let memory = BodyReader { account, limit: 1 << 20 };
         let read = |body| memory.read(body, "value", KIB, BODY_TIMEOUT);
         // The length of a streamed body is not known in advance.
         let in_parts = |bytes| Body::from_stream(stream::iter([Ok::<_, Infallible>(zeros(bytes))]));
@@ -134,17 +145,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_body_that_does_not_arrive_is_given_up() {
-        let budget = Budget::new(1 << 20);
-        let memory = BodyReader { budget: &budget, caller: CallerKey([1, 2, 3]) };
+        let account = &account_with(1 << 20);
+        let memory = BodyReader { account, limit: 1 << 20 };
         let body = Body::from_stream(stream::pending::<Result<Bytes, Infallible>>());
         assert_eq!(status(memory.read(body, "value", KIB, Duration::from_millis(10)).await), 408);
-        assert_eq!(budget.used(), 0, "its room is free again");
+        assert_eq!(account.held(Resource::Requests), 0, "its room is free again");
     }
 
     #[tokio::test]
     async fn a_body_waits_until_there_is_room() {
-        let budget = Budget::new(16 << 10);
-        let memory = BodyReader { budget: &budget, caller: CallerKey([1, 2, 3]) };
+        let account = &account_with(16 << 10);
+        let memory = BodyReader { account, limit: 16 << 10 };
         let read = || memory.read(zeros(10 * KIB).into(), "value", 10 * KIB, BODY_TIMEOUT);
         let first = read().await.unwrap();
         let mut second = pin!(read());

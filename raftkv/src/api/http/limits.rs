@@ -8,7 +8,8 @@
 //! | [`STREAMS_MAX`] | a new request waits in the client, or is rejected |
 //! | `cluster.value_bytes_max`, [`JSON_BYTES_MAX`] | 413, before the body is read |
 //! | [`BODY_TIMEOUT`] | 408 |
-//! | the memory budget for requests | new bodies wait until memory is available |
+//! | the memory budget for requests | new bodies wait until memory is available; 503 if too many wait |
+//! | the memory budget for watch events | watches wait, and connections that are not read are closed |
 //! | the memory budget for responses | 503 |
 //! | [`WRITE_TIMEOUT`] | the connection is closed |
 //! | [`CALL_TIMEOUT`](crate::service::gate::CALL_TIMEOUT) | 503; 504 if the outcome is unknown |

@@ -8,8 +8,7 @@ use crate::node::blocking::blocking;
 use crate::node::status::NodeStatus;
 use crate::service::gate::{Refusal, Ticket};
 use crate::service::local_node::LocalNode;
-use crate::service::sharing::limits::LimitUse;
-use crate::service::sharing::memory::Part;
+use crate::service::sharing::usage::LimitUse;
 use axum::http::{HeaderMap, HeaderName, header};
 use prometheus_client::encoding::prometheus_text;
 use prometheus_client::encoding::text::{encode_eof, encode_registry};
@@ -18,10 +17,12 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 use protocol::internal::operations::LinkInUse;
+use protocol::internal::sharing::{Kind, Resource};
 use raft::Role;
 use replica::internal::driver::DriverStatus;
 use serde_json::json;
 use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use storage::state::{Cursor, Engine, RocksStatistics, Snapshot, StateReader, Table};
 use transport::PeerCounts;
 
@@ -367,19 +368,26 @@ impl Scrape {
     }
 
     fn of_memory(&mut self, node: &LocalNode, metrics: &Metrics, disk: &FromDisk) {
-        let plan = &node.memory.plan;
+        let plan = &node.memory;
         self.gauge("memory_bytes", "The memory that the node plans with", plan.total as u64);
-        let part = |name, limit, used: u64| Part { name, limit, used: usize::try_from(used).unwrap_or(usize::MAX) };
+        let ledger = &node.ledger;
+        let capacity = |resource: Resource| ledger.plan().capacity(resource) * resource.unit_bytes();
+        let (lasting, others): (Vec<_>, Vec<_>) = Resource::ALL.into_iter().partition(|it| it.kind() == Kind::Lasting);
+        let lasting_max = ledger.plan().lasting_bytes().min(lasting.into_iter().map(capacity).sum());
         let mut parts = vec![
-            part("block_cache", plan.block_cache, disk.block_cache_bytes),
-            part("write_buffers", 2 * plan.write_buffer, disk.rocks.memtable_bytes),
-            Part { name: "watch_events", limit: plan.watch_events, used: node.watches.buffered_bytes() },
-            part("unapplied_writes", plan.window, metrics.vitals.of_driver.lock().window_bytes),
+            ("block_cache", plan.block_cache, disk.block_cache_bytes),
+            ("write_buffers", 2 * plan.write_buffer, disk.rocks.memtable_bytes),
+            ("watch_events", plan.watch_events, node.watches.buffered_bytes() as u64),
+            ("unapplied_writes", plan.window, metrics.vitals.of_driver.lock().window_bytes),
+            ("quic_responses", plan.in_flight, node.quic_responses.load(Relaxed) as u64),
+            ("connections_and_watches", lasting_max, ledger.used_bytes(|kind| kind == Kind::Lasting) as u64),
         ];
-        parts.extend(node.memory.parts());
-        let each = |value: fn(&Part) -> usize| parts.iter().map(move |it| (it.name.to_owned(), value(it) as f64));
-        self.gauges("memory_part_bytes", "The limit of each part of the node's memory", "part", each(|it| it.limit));
-        self.gauges("memory_part_used_bytes", "The use of each part of the node's memory", "part", each(|it| it.used));
+        let others = others.into_iter().filter(|it| it.unit_bytes() > 0);
+        parts.extend(others.map(|it| (it.label(), capacity(it), (ledger.used(it) * it.unit_bytes()) as u64)));
+        let limits = parts.iter().map(|&(name, limit, _)| (name.to_owned(), limit as f64));
+        self.gauges("memory_part_bytes", "The limit of each part of the node's memory", "part", limits);
+        let uses = parts.iter().map(|&(name, _, used)| (name.to_owned(), used as f64));
+        self.gauges("memory_part_used_bytes", "The use of each part of the node's memory", "part", uses);
     }
 
     fn of_rocksdb(&mut self, rocks: &RocksStatistics) {

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use protocol::internal::Source;
 use protocol::internal::operations::{self, request::Kind};
+use protocol::internal::sharing::Reservation;
 use raft::{NodeId, Role};
 use replica::internal::Maintainer;
 use replica::internal::access::Requester;
@@ -198,8 +199,8 @@ impl Maintainer for Executor {
 
 /// The service's handle for responding to a request.
 struct PendingResponse {
-    /// The reservations end when the response is received, because the API then reserves memory for its encoding.
-    answer: oneshot::Sender<(Outcome, Option<Box<dyn Send>>)>,
+    /// The reservation ends when the response is received, because the API then reserves memory for its encoding.
+    answer: oneshot::Sender<(Outcome, Option<Reservation>)>,
     /// Stays alive as long as the caller waits.
     interest: std::sync::Weak<()>,
     source: Option<Arc<Source>>,
@@ -232,8 +233,8 @@ impl Answer for PendingResponse {
         let _ = self.answer.send((Err(refusal.into()), None));
     }
 
-    fn send_holding(self, response: Response, until_encoded: Box<dyn Send>, until_sent: Box<dyn Send>) {
-        let _ = self.answer.send((Ok(response), Some(Box::new((until_encoded, until_sent)))));
+    fn send_holding(self, response: Response, memory: Reservation) {
+        let _ = self.answer.send((Ok(response), Some(memory)));
     }
 
     fn interest(&self) -> Interest {

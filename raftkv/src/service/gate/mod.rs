@@ -16,12 +16,11 @@ pub(crate) use ticket::Ticket;
 use super::draining::Draining;
 use super::executor::Executor;
 use super::host::ServerHost;
-use super::sharing::accounts::Accounts;
-use super::sharing::limits::SharedLimits;
-use super::sharing::memory::Memory;
 use futures_util::future::{BoxFuture, FutureExt, Shared};
 use parking_lot::Mutex;
+use protocol::internal::Source;
 use protocol::internal::operations::{Empty, Report, request::Kind};
+use protocol::internal::sharing::{Account, Ledger};
 use raft::Changed;
 use replica::internal::gate::{self, ELECTION_TIMEOUTS};
 use replica::internal::requests::{Refused, RequestLimits};
@@ -45,7 +44,6 @@ pub(crate) struct Gate {
     /// The role, term and leader of this node.
     pub(crate) role: watch::Receiver<Option<Changed>>,
     pub(crate) draining: Draining,
-    pub(crate) accounts: Arc<Accounts>,
     pub(crate) runtime: tokio::runtime::Handle,
     executor: Arc<Executor>,
     clocks: Mutex<HashMap<u64, (Instant, ClockReading)>>,
@@ -57,7 +55,6 @@ impl Gate {
             rules: gate::Gate::new(executor.service.clone()),
             role: executor.node.role.clone(),
             draining: executor.node.draining.clone(),
-            accounts: executor.node.accounts.clone(),
             runtime: executor.node.runtime.clone(),
             executor,
             clocks: Mutex::default(),
@@ -80,12 +77,19 @@ impl Gate {
         entry.or_insert_with(|| (Instant::now(), read())).1.clone()
     }
 
-    pub(crate) fn memory(&self) -> &Memory {
-        &self.executor.node.memory
+    pub(crate) fn ledger(&self) -> &Arc<Ledger> {
+        &self.executor.node.ledger
     }
 
-    pub(crate) fn shared_limits(&self) -> &SharedLimits {
-        &self.executor.node.limits
+    /// Counts the connection of a client for as long as its source exists, or returns why its quota refuses it.
+    pub(crate) fn connect(&self, source: &Source) -> Result<(), String> {
+        let counted = self.rules.connect(source).map_err(|refusal| refusal.to_string());
+        counted.inspect_err(|reason| self.note_limit(self.ledger().account(Some(source)), reason))
+    }
+
+    /// Counts and sometimes logs that a caller exceeds a limit of this node.
+    pub(crate) fn note_limit(&self, account: &Account, reason: &str) {
+        self.executor.node.load.note_limit(account, reason);
     }
 
     pub(crate) fn request_limits(&self) -> RequestLimits {

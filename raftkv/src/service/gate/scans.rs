@@ -14,11 +14,11 @@ use super::streaming::{StartedResponse, begin};
 use super::{Intent, Refusal, Ticket};
 use crate::service::executor::Executor;
 use crate::service::long_reads::{budget_of, quick_budget, short_of_memory};
-use crate::service::sharing::accounts::note_limit;
 use crate::service::sharing::background;
 use prost::Message;
+use protocol::internal::sharing::Resource;
 use replica::internal::requests::{QueryError, ReadLevel, ScanReplies, check_asked, is_sorted};
-use replica::internal::service::read_failed;
+use replica::internal::service::{SMALL_RESPONSE_BYTES_MAX, read_failed};
 use std::fmt::Display;
 use std::time::Duration;
 use storage::state::ReadError;
@@ -38,10 +38,6 @@ pub(crate) trait ScanSink: Send + Sized + 'static {
     fn refuse(self, refusal: Refusal) -> impl Future<Output = ()> + Send;
 }
 
-/// A result up to this size needs no slot, so that a client with many long scans blocks no small one.
-const SMALL_BYTES_MAX: usize = 8 << 10;
-/// The most memory that a scan in key order needs.
-const SCAN_BYTES: usize = 2 << 20;
 /// A scan that has read this much continues on the threads for long computations.
 const FOREGROUND_BYTES_MAX: usize = 4 << 20;
 /// How often a client is told that its scan is still running, when there is nothing to send.
@@ -95,23 +91,21 @@ async fn send_pieces(ticket: &Ticket, request: wire::ScanRequest, sink: &mut imp
     let Executor { node, service, .. } = &*ticket.executor;
     let count = |bytes| ticket.admitted.record().tally.iter().for_each(|tally| tally.add_bytes(bytes));
     let whole = read_at_once(ticket, request.clone()).await?.map(|whole| (whole.encoded_len(), whole));
-    let limit = if is_sorted(&request) { &node.limits.sorted_scans } else { &node.limits.scans };
-    let needs_slot = whole.as_ref().is_none_or(|(bytes, _)| *bytes > SMALL_BYTES_MAX);
-    let Ok(_slot) = needs_slot.then(|| limit.take(&ticket.caller().holder())).transpose() else {
-        let which = if is_sorted(&request) { "scans that are not sorted by key" } else { "scans" };
-        let text = format!("this node has reached its limit of {} {which}; try again in a moment", limit.pool.limit());
-        note_limit(ticket.caller().source.as_ref(), &text);
+    let scans = if is_sorted(&request) { Resource::SortedScans } else { Resource::Scans };
+    // A client with many long scans must not block a small one.
+    let needs_slot = whole.as_ref().is_none_or(|(bytes, _)| *bytes > SMALL_RESPONSE_BYTES_MAX);
+    let Ok(_slot) = needs_slot.then(|| node.ledger.admit(ticket.account(), scans)).transpose() else {
+        let limit = node.ledger.limit(scans);
+        let text = format!("this node has reached its limit of {limit} {}; try again in a moment", scans.description());
+        node.load.note_limit(ticket.account(), &text);
         return Err(Refusal::new(ErrorCode::Unavailable, text));
     };
     if let Some((bytes, whole)) = whole {
         count(bytes);
         return sink.send(whole).await.or_else(cancelled);
     }
-    if limit.pool.used() > 1 && !node.memory.pressure.grant(SCAN_BYTES) {
-        return Err(short_of_memory().into());
-    }
     let sender = service.permissions(ticket.admitted.requester());
-    let budget = is_sorted(&request).then(|| budget_of(node.memory.pressure.clone(), || true));
+    let budget = is_sorted(&request).then(|| budget_of(node.pressure.clone(), || true));
     let reader = budget.into_iter().fold(node.shared.reader(), |reader, budget| reader.with_budget(budget));
     let keys = request.range.clone().unwrap_or_default();
     let range = keys.clone();

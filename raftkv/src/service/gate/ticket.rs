@@ -9,6 +9,7 @@ use prost::Message;
 use protocol::internal::control::{self, request::Kind as Control};
 use protocol::internal::formats::printable;
 use protocol::internal::operations::{Empty, Load, Settings, Times, TimesRequest, request::Kind};
+use protocol::internal::sharing::{Account, Resource};
 use raft::LogIndex;
 use replica::internal::access::Permissions;
 use replica::internal::driver::DriverStatus;
@@ -41,6 +42,10 @@ impl Ticket {
 
     pub(crate) fn caller(&self) -> &Caller {
         self.admitted.caller()
+    }
+
+    pub(crate) fn account(&self) -> &Account {
+        self.admitted.account()
     }
 
     /// Admits a part of this request.
@@ -112,7 +117,8 @@ impl Ticket {
 
     /// Exchanges a password for a token.
     pub(crate) async fn log_in(&self, name: String, password: String) -> Result<String, Refusal> {
-        let turn = self.executor.service.host().passwords().login_turn(self.caller().key()).await;
+        // Logins wait here, so that no hash is computed for a client that disconnects in the meantime.
+        let turn = self.account().take(Resource::LoginTurns, 1).await;
         let logged_name = printable(name.as_bytes(), LOGGED_NAME_MAX);
         let (sender, token) = oneshot::channel();
         // The client may have disconnected.

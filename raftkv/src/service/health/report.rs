@@ -2,7 +2,7 @@
 
 use super::Health;
 use crate::clock::wall_clock_ms;
-use crate::service::sharing::limits::LimitUse;
+use crate::service::sharing::usage::LimitUse;
 use protocol::internal::operations::{HistoryLimit, HistoryReach, Peer, Report};
 use raft::{LogIndex, NodeId, PeerProgress, Replication, Role, Term};
 use replica::internal::driver::{DriverStatus, Readiness};

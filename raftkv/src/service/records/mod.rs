@@ -9,7 +9,6 @@ mod request_times;
 pub(crate) use request_times::{RequestTimes, name_of};
 
 use super::local_node::LocalNode;
-use super::sharing::accounts::note_limit;
 use super::sharing::load::Tally;
 use protocol::internal::Source;
 use replica::internal::gate::Operation::{Delete, Get, Put, Transaction};
@@ -47,11 +46,12 @@ impl RequestRecord {
         let is_write = matches!(intent, Intent::Request(request) if request.is_write());
         let is_timed =
             is_write || matches!(intent, Intent::Get(_) | Intent::Request(Request::Get(_) | Request::Transaction(_)));
+        let payer = client.as_deref().filter(|_| row.rate != RateClass::Parts);
         RequestRecord {
             node: node.clone(),
             action: row.action,
             details: details.map(Box::new),
-            tally: node.load.count(client.as_ref().filter(|_| row.rate != RateClass::Parts), intent),
+            tally: node.load.count(|| node.client_account(payer), intent),
             timing: is_timed.then(|| node.times.begin(is_write)).flatten(),
             is_measured: is_timed
                 || matches!(intent, Intent::Request(_) | Intent::Route(Get | Put | Delete | Transaction)),
@@ -67,7 +67,7 @@ impl RequestRecord {
         let Some(client) = &self.client else { return };
         let is_limit = matches!(refusal, Refusal::Overloaded | Refusal::Quota(_) | Refusal::Busy(_));
         if is_limit || matches!(code, ErrorCode::TooMany | ErrorCode::NoSpace) {
-            note_limit(Some(client), &refusal.to_string());
+            self.node.load.note_limit(self.node.ledger.account(Some(client)), &refusal.to_string());
         }
         if code == ErrorCode::Permission {
             let (action, reason) = match (refusal, client.address()) {

@@ -1,11 +1,11 @@
-//! Lets a new connection replace an idle connection of the same caller (`docs/decisions/0033-shared-limits.md`).
+//! Lets a new connection replace an idle connection of the same caller (`docs/decisions/0034-fairness.md`).
 //!
 //! Programs with the same name and the same address count as one caller. If one of them leaks connections,
 //! the reserve cannot help the others, but the leaked connections are the ones that have been idle longest.
 
-use super::limits::{ShareUsedUp, SharedLimit};
 use parking_lot::Mutex;
-use replica::internal::shares::{Holder, Slot};
+use protocol::internal::Source;
+use protocol::internal::sharing::{Holder, Ledger, Reservation, Resource, ShareUsedUp};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,13 +18,14 @@ const EVICTIONS_PER_SECOND: u32 = 50;
 
 /// The connections of one port.
 pub(crate) struct Connections {
-    pub(crate) limit: Arc<SharedLimit>,
+    pub(crate) ledger: Arc<Ledger>,
+    resource: Resource,
     table: Mutex<Table>,
 }
 
 #[derive(Default)]
 struct Table {
-    open: BTreeMap<(Holder, u64), (Activity, Slot)>,
+    open: BTreeMap<(Holder, u64), (Activity, Reservation)>,
     next_number: u64,
     /// The time up to which the evictions have used up their rate.
     paid_until: Option<Instant>,
@@ -37,25 +38,27 @@ pub(crate) struct Admitted {
 }
 
 impl Connections {
-    pub(crate) fn new(limit: Arc<SharedLimit>) -> Arc<Connections> {
-        Arc::new(Connections { limit, table: Mutex::default() })
+    pub(crate) fn new(ledger: Arc<Ledger>, resource: Resource) -> Arc<Connections> {
+        Arc::new(Connections { ledger, resource, table: Mutex::default() })
     }
 
     /// Admits a connection. It gives up the slot of its handshake, if it has one and is admitted.
     pub(crate) fn admit(
         self: &Arc<Self>,
-        holder: Holder,
+        source: &Source,
         activity: &Activity,
-        handshake: &mut Option<Slot>,
+        handshake: &mut Option<Reservation>,
     ) -> Result<Admitted, ShareUsedUp> {
-        let ordinary = match handshake.take_if(|slot| slot.pass_to(&holder)) {
-            None if handshake.is_none() => self.limit.try_take(&holder),
+        let account = self.ledger.account(Some(source)).host();
+        let holder = account.holder().clone();
+        let ordinary = match handshake.take_if(|slot| slot.pass_to(account)) {
+            None if handshake.is_none() => account.try_take(self.resource, 1),
             passed => passed,
         };
         let mut table = self.table.lock();
         let Some(slot) = ordinary.or_else(|| table.evict(&holder, Instant::now())) else {
             drop(table);
-            return Err(self.limit.refuse(&holder));
+            return Err(self.ledger.refuse(account, self.resource));
         };
         *handshake = None;
         table.next_number += 1;
@@ -67,7 +70,7 @@ impl Connections {
 
 impl Table {
     /// Evicts the holder's connection that has been idle longest, and returns its slot.
-    fn evict(&mut self, holder: &Holder, now: Instant) -> Option<Slot> {
+    fn evict(&mut self, holder: &Holder, now: Instant) -> Option<Reservation> {
         let second = Duration::from_secs(1);
         let paid_until = self.paid_until.unwrap_or(now).max(now) + second / EVICTIONS_PER_SECOND;
         if paid_until > now + second {
@@ -92,16 +95,17 @@ impl Drop for Admitted {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::sharing::pressure::Pressure;
     use futures_util::FutureExt;
+    use protocol::internal::sharing::Plan;
 
     #[test]
     fn only_idle_connections_of_the_same_caller_are_evicted_and_only_at_a_limited_rate() {
-        let connections =
-            Connections::new(SharedLimit::new("test", "tests", 100, Arc::new(Pressure::new(None))).into());
-        let holder = |name: &str| Holder::at(Some(name.into()), [127, 0, 0, 1].into());
+        let plan = Plan::of(1 << 30).with_limit(Resource::HttpsConnections, 100);
+        let connections = Connections::new(Ledger::new(plan, ()).into(), Resource::HttpsConnections);
+        let holder = |name: &str| Holder::new(Some(name.into()), Some([127, 0, 0, 1].into()), None);
+        let leak = Source::new(Some("leak".into()), Some(([127, 0, 0, 1], 1).into()));
         let activities: Vec<_> = (0..100).map(|_| Activity::default()).collect();
-        let admit = |activity| connections.admit(holder("leak"), activity, &mut None);
+        let admit = |activity| connections.admit(&leak, activity, &mut None);
         let _admitted: Vec<_> = activities.iter().map(|activity| admit(activity).unwrap()).collect();
         let _watch = activities[0].begin();
         let evict = |name, after| connections.table.lock().evict(&holder(name), after).is_some();

@@ -2,20 +2,19 @@
 //!
 //! Requests are counted only during a measurement, so they cost nothing more while nobody looks.
 
-use super::accounts::{Account, Accounts, account_of};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
-use protocol::internal::Source;
 use protocol::internal::operations::{CallerLoad, Load, PrefixLoad};
+use protocol::internal::sharing::{Account, Ledger, Resource};
 use replica::internal::gate::{Intent, Repeat};
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use storage::state::StateReader;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use transport::proto::client as wire;
 use transport::{Request, Response};
 
@@ -25,11 +24,23 @@ const PREFIXES_MAX: usize = 4096;
 /// A prefix consists of at most this many folders and bytes.
 const PREFIX_FOLDERS_MAX: usize = 2;
 const PREFIX_BYTES_MAX: usize = 128;
+/// A caller that is refused usually tries again at once, so only some refusals are logged.
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The records in the account of a name at one address.
+#[derive(Default)]
+struct Traffic {
+    requests: AtomicU64,
+    bytes_in: AtomicU64,
+    bytes_out: AtomicU64,
+    refusals: AtomicU64,
+}
 
 /// The measurements of one node.
 #[derive(Default)]
 pub(crate) struct LoadMeter {
     is_measuring: AtomicBool,
+    refusal_logged_at: Mutex<Option<Instant>>,
     prefixes: Arc<Mutex<HashMap<Bytes, PrefixLoad>>>,
     /// The last result and its time. The lock is held during a measurement.
     last: tokio::sync::Mutex<Option<(Instant, Load)>>,
@@ -37,7 +48,7 @@ pub(crate) struct LoadMeter {
 
 /// Counts the responses to one request.
 pub(crate) struct Tally {
-    account: Arc<Account>,
+    account: Account,
     prefix: Option<Bytes>,
     prefixes: Arc<Mutex<HashMap<Bytes, PrefixLoad>>>,
 }
@@ -51,13 +62,31 @@ impl Drop for Measuring<'_> {
     }
 }
 
+pub(super) fn log_refusal(logged_at: &Mutex<Option<Instant>>, message: &dyn Fn() -> String) {
+    let mut logged_at = logged_at.lock();
+    if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+        *logged_at = Some(Instant::now());
+        tracing::warn!("{}", message());
+    }
+}
+
 impl LoadMeter {
+    /// Counts and sometimes logs a refusal because of a limit of this node.
+    pub(crate) fn note_limit(&self, account: &Account, reason: &str) {
+        traffic(account).refusals.fetch_add(1, Relaxed);
+        log_refusal(&self.refusal_logged_at, &|| format!("{} was refused: {reason}", account.holder()));
+    }
+
     /// Counts a request if a measurement is in progress.
-    pub(crate) fn count(&self, source: Option<&Arc<Source>>, intent: Intent<'_>) -> Option<Box<Tally>> {
-        let account = account_of(source.filter(|_| self.is_measuring.load(Relaxed)))?.clone();
+    pub(crate) fn count<'a>(
+        &self,
+        account: impl FnOnce() -> Option<&'a Account>,
+        intent: Intent<'_>,
+    ) -> Option<Box<Tally>> {
+        let account = self.is_measuring.load(Relaxed).then(account)??.clone();
         let (key, bytes) = key_and_bytes(intent);
-        account.requests.fetch_add(1, Relaxed);
-        account.bytes_in.fetch_add(bytes as u64, Relaxed);
+        traffic(&account).requests.fetch_add(1, Relaxed);
+        traffic(&account).bytes_in.fetch_add(bytes as u64, Relaxed);
         let prefix = key.map(|key| Bytes::copy_from_slice(prefix_of(key)));
         if let Some(prefix) = &prefix {
             let mut prefixes = self.prefixes.lock();
@@ -74,25 +103,22 @@ impl LoadMeter {
     }
 
     /// Counts the bytes of watch events if a measurement is in progress.
-    pub(crate) fn count_events(&self, source: Option<&Arc<Source>>, bytes: impl FnOnce() -> usize) {
-        if let Some(account) = account_of(source.filter(|_| self.is_measuring.load(Relaxed))) {
-            account.bytes_out.fetch_add(bytes() as u64, Relaxed);
+    pub(crate) fn count_events(&self, account: &Account, bytes: impl FnOnce() -> usize) {
+        if self.is_measuring.load(Relaxed) {
+            traffic(account).bytes_out.fetch_add(bytes() as u64, Relaxed);
         }
     }
 
     /// Measures for a second, or shares the measurement that is in progress.
-    pub(crate) async fn measure(&self, accounts: &Accounts, reader: &StateReader) -> Load {
+    pub(crate) async fn measure(&self, ledger: &Ledger, reader: &StateReader) -> Load {
         let asked_at = Instant::now();
         let mut last = self.last.lock().await;
         if let Some((_, load)) = last.as_ref().filter(|(at, _)| *at >= asked_at) {
             return load.clone();
         }
         self.prefixes.lock().clear();
-        accounts
-            .all()
-            .iter()
-            .flat_map(|(_, account)| traffic_of(account))
-            .for_each(|counter| counter.store(0, Relaxed));
+        let hosts = || ledger.accounts().into_iter().filter(|account| account.holder().as_host().is_some());
+        hosts().for_each(|account| counters(&account).iter().for_each(|counter| counter.store(0, Relaxed)));
         self.is_measuring.store(true, Relaxed);
         let measuring = Measuring(&self.is_measuring);
         sleep(MEASURED_TIME).await;
@@ -100,11 +126,13 @@ impl LoadMeter {
 
         let prefixes = std::mem::take(&mut *self.prefixes.lock());
         let prefixes = prefixes.into_iter().map(|(prefix, load)| PrefixLoad { prefix, ..load }).collect();
-        let callers = accounts.all().into_iter().map(|((name, address), account)| {
-            let [requests, bytes_in, bytes_out, refusals] = traffic_of(&account).map(|counter| counter.load(Relaxed));
-            let [connections, watches] = [&account.held.connections, &account.held.watches].map(|it| it.load(Relaxed));
-            let caller = caller(name.as_deref().unwrap_or_default(), address);
-            CallerLoad { requests, bytes_in, bytes_out, refusals, connections, watches, ..caller }
+        let callers = hosts().filter_map(|account| {
+            let (name, address) = account.holder().as_host()?;
+            let [requests, bytes_in, bytes_out, refusals] = counters(&account).map(|counter| counter.load(Relaxed));
+            let [connections, watches] = [Resource::Connections, Resource::Watches].map(|it| account.held(it) as u64);
+            let idle = caller(name, Some(address));
+            let load = CallerLoad { requests, bytes_in, bytes_out, refusals, connections, watches, ..idle.clone() };
+            (load != idle).then_some(load)
         });
         let load = Load::combine([Load { callers: callers.chain(lease_holders(reader)).collect(), prefixes }]);
         last.insert((Instant::now(), load)).1.clone()
@@ -126,7 +154,7 @@ impl Tally {
     }
 
     pub(crate) fn add_bytes(&self, bytes: usize) {
-        self.account.bytes_out.fetch_add(bytes as u64, Relaxed);
+        traffic(&self.account).bytes_out.fetch_add(bytes as u64, Relaxed);
         if let Some(prefix) = &self.prefix
             && let Some(load) = self.prefixes.lock().get_mut(prefix)
         {
@@ -173,8 +201,13 @@ fn prefix_of(key: &[u8]) -> &[u8] {
     &key[..slashes.take(PREFIX_FOLDERS_MAX).last().map_or(0, |(position, _)| position + 1)]
 }
 
-fn traffic_of(account: &Account) -> [&AtomicU64; 4] {
-    [&account.requests, &account.bytes_in, &account.bytes_out, &account.refusals]
+fn traffic(account: &Account) -> &Traffic {
+    account.host().records()
+}
+
+fn counters(account: &Account) -> [&AtomicU64; 4] {
+    let Traffic { requests, bytes_in, bytes_out, refusals } = traffic(account);
+    [requests, bytes_in, bytes_out, refusals]
 }
 
 fn caller(name: &str, address: Option<IpAddr>) -> CallerLoad {

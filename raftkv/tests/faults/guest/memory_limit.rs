@@ -3,6 +3,7 @@
 use super::{GUEST_DEADLINE, boot};
 use crate::common::bed::{Bed, Machine, TESTBED};
 use crate::common::https::request;
+use crate::common::stalled::WatchApi;
 use crate::common::stderr;
 use axum::body::Body;
 use client::Client;
@@ -53,6 +54,27 @@ async fn a_node_discovers_its_limit_and_stays_within_it_under_load() {
     let machine = cluster.nodes[0].machine();
     assert!(events(machine, "max") > 0, "the kernel never had to reclaim memory, so the limit had no effect");
     assert_eq!(events(machine, "oom"), 0, "{}", cluster.logs());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes minutes: make test-power-loss"]
+async fn watchers_that_do_not_read_and_many_large_writers_get_no_node_killed() {
+    let Some(bed) = Bed::enter() else { return };
+    let mut cluster = bed.init(1);
+    boot(&mut cluster.nodes[0], OPTIONS).await;
+    cluster.until("raftkv-cli put key value").await;
+    let builder = || Client::builder().endpoints([cluster.endpoints()]).credentials(cluster.credentials());
+    let connect = || builder().timeout(GUEST_DEADLINE).build().unwrap();
+    let write = async |client: Client| client.put(("k", vec![b'v'; 1_000_000])).await.map(drop);
+    // The first watchers get their events from memory, and the later ones are behind.
+    for api in WatchApi::ALL.into_iter().rev() {
+        let _stalled = api.stall(&cluster, 400, 2).await;
+        for _ in 0..5 {
+            write(connect()).await.unwrap_or_else(|error| panic!("{api:?}: {error}\n{}", cluster.logs()));
+        }
+    }
+    try_join_all((0..100).map(|_| write(connect()))).await.unwrap_or_else(|it| panic!("{it}\n{}", cluster.logs()));
+    assert_eq!(events(cluster.nodes[0].machine(), "oom"), 0, "{}", cluster.logs());
 }
 
 #[test]

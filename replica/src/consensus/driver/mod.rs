@@ -202,7 +202,7 @@ impl<H: Host> Driver<H> {
             clock: ClusterClock::new(facts.time_ms),
             wall_clocks: WallClocks::default(),
             expiry: LeaseExpiry::default(),
-            scheduler: Scheduler::new(sizes.window_bytes_min, sizes.window_bytes_max),
+            scheduler: Scheduler::new(sizes.window_bytes_min, sizes.window_bytes_max, sizes.queue_bytes_max),
             renewals: Renewals::default(),
             overload_logged_at: None,
             backlogs: Backlogs::default(),
@@ -225,7 +225,11 @@ impl<H: Host> Driver<H> {
     /// Replaces the default sizes.
     #[must_use]
     pub fn with_sizes(self, sizes: DriverSizes) -> Driver<H> {
-        Driver { sizes, scheduler: Scheduler::new(sizes.window_bytes_min, sizes.window_bytes_max), ..self }
+        Driver {
+            sizes,
+            scheduler: Scheduler::new(sizes.window_bytes_min, sizes.window_bytes_max, sizes.queue_bytes_max),
+            ..self
+        }
     }
 
     /// When [`Driver::flush`] must be called even if nothing arrives.

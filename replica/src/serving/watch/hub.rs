@@ -21,7 +21,7 @@ use std::task::Poll;
 use storage::state::{Engine, PartBounds, ReadError, StateReader};
 
 /// The approximate overhead of an event in the ring buffer, in addition to its encoded size.
-const EVENT_OVERHEAD_BYTES: usize = 160;
+pub(super) const EVENT_OVERHEAD_BYTES: usize = 160;
 
 /// The amounts that watches handle at a time. They affect memory and speed, but never the events.
 #[derive(Debug, Clone, Copy)]
@@ -51,7 +51,7 @@ impl Default for WatchSizes {
             gathered_bytes: 1 << 20,
             batch_bytes: 32 << 10,
             scanned_events_max: SCANNED_EVENTS_MAX,
-            revision_bytes: 1 << 20,
+            revision_bytes: 128 << 10,
             catch_up_bytes: 512 << 10,
             catch_up_revisions: 64,
             catch_up_slots: 8,
@@ -242,6 +242,11 @@ impl<P> Watching<P> {
         self.task.unsent.store(unsent.unwrap_or(u64::MAX), Ordering::Relaxed);
         drop(inner);
         step
+    }
+
+    /// Returns the last batch unsent. It began with this revision.
+    pub(super) fn put_back(&self, first: u64) {
+        self.hub.lock().table.put_back(self.id, first);
     }
 
     /// Returns a handle through which other tasks can read this watcher's progress.

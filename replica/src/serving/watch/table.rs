@@ -18,7 +18,7 @@
 //!
 //! Invariants:
 //!
-//! - A watcher's position never goes back, and a batch of events contains only whole revisions.
+//! - A watcher's position goes back only over unsent events, and a batch of events contains only whole revisions.
 //! - The ring has every event from `ring_first` to `last` that was wanted when it was gathered.
 //! - From the ring, a watcher takes only events that were gathered after the watcher was added. Its
 //!   `gathered_from` is the first revision of those events. The watcher reads all earlier revisions
@@ -302,6 +302,13 @@ impl<P> WatchTable<P> {
         watcher.next = through + 1;
         watcher.has_more = through < self.last;
         Step::Batch { events, through }
+    }
+
+    /// Lets a watcher take its last batch again, which began with this revision.
+    pub(super) fn put_back(&mut self, id: WatcherId, first: u64) {
+        let watcher = self.watchers.get_mut(&id).expect("a watcher takes steps while it is there");
+        watcher.next = first;
+        watcher.has_more = true;
     }
 
     /// The revision up to which a watcher has taken everything. `None` if it may have events to

@@ -1,12 +1,13 @@
 //! The task that serves one watch. It takes events from the watch table, or reads older events from
 //! disk, and sends them.
 //!
-//! While the task waits for its client, it holds one batch of events, or one larger part if it has
-//! one of the few slots for catching up. So a client that does not read blocks only its own task.
-//! When the client reads again, the task finds the later events in the watch table's ring buffer or
-//! on disk.
+//! Events are charged to the client's account until the client has read them. A task that gets no memory drops
+//! its events and waits for its turn. It then finds them again in the watch table's ring buffer or on disk.
+//! Only the rest of a revision is charged without asking, because other watches of the same stream may hold their
+//! memory until that revision is complete.
 
 use super::catching_up::CatchingUp;
+use super::hub::EVENT_OVERHEAD_BYTES;
 use super::{
     Progress, Step, WatchFilter, WatchHub, Watching, first_revision, skip_copied_history, watch_event, watch_filter,
 };
@@ -18,7 +19,7 @@ use crate::serving::service::{Service, ServiceHost, read_failed};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either, select};
 use parking_lot::Mutex;
-use protocol::internal::Source;
+use protocol::internal::sharing::{Account, Reservation, Resource};
 use protocol::proto::client as wire;
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -47,19 +48,20 @@ pub trait WatchHost: ServiceHost + Runtime {
     /// The table of watchers.
     fn watches(&self) -> &Arc<WatchHub<Self::Event>>;
     /// Counts the events that are sent to a client, for `raftkv-cli top`.
-    fn count<'e>(&self, _to: Option<&Arc<Source>>, _events: impl Iterator<Item = &'e Self::Event>, _previous: bool) {}
+    fn count<'e>(&self, _to: &Account, _events: impl Iterator<Item = &'e Self::Event>, _previous: bool) {}
     /// Whether the node has begun to shut down. It wakes all watchers when that begins.
     fn is_draining(&self) -> bool;
     /// Waits until the node has had time to learn whether it was removed while it was down.
     fn settled(&self) -> impl Future<Output = ()> + Send;
     /// Waits until a peer rejects this node because it was removed.
     fn rejected_by_peer(&self) -> impl Future<Output = ()> + Send;
-    /// Like [`Runtime::blocking`], within a limit on the concurrent reads of all watchers. Returns `None`
-    /// if the node stops first.
+    /// Reads older events from disk.
     fn read_changes<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,
-    ) -> impl Future<Output = Option<T>> + Send;
+    ) -> impl Future<Output = T> + Send {
+        self.blocking(read)
+    }
 }
 
 /// Receives the replies to one watch. Dropping it aborts the stream, because a watch has no regular
@@ -72,12 +74,14 @@ pub trait WatchSink<P: 'static>: Send + Sync + Sized + 'static {
 
     /// Encodes a reply with these events, which also states that everything up to `through` has
     /// been sent. If it `is_part`, they are the next events of a revision that is too large for one reply.
+    /// The `memory` must stay reserved until the reply has left the node.
     fn reply<'e>(
         &self,
         through: u64,
         events: impl Iterator<Item = &'e P> + Clone,
         with_previous: bool,
         is_part: bool,
+        memory: Reservation,
     ) -> Self::Frame;
     /// Whether the parts of a revision form one message, whose length must be known before its first part.
     fn needs_length(&self) -> bool {
@@ -101,7 +105,7 @@ pub trait WatchSink<P: 'static>: Send + Sync + Sized + 'static {
 pub struct Watch<H> {
     host: Arc<H>,
     sender: Permissions,
-    source: Option<Arc<Source>>,
+    account: Account,
     /// The wanted events.
     filter: WatchFilter,
     /// The first revision, or `None` to start after the latest revision.
@@ -128,6 +132,22 @@ enum End {
     Unfit,
 }
 
+/// Why a step has sent nothing.
+enum Halt {
+    /// The events need this much memory.
+    NoMemory(usize),
+    End(End),
+}
+
+impl From<End> for Halt {
+    fn from(end: End) -> Halt {
+        Halt::End(end)
+    }
+}
+
+/// Encoded events and their memory.
+type Batch<P> = (Vec<P>, Reservation);
+
 impl End {
     fn closed(closed: impl Display) -> End {
         tracing::debug!(%closed, "a watch was closed");
@@ -144,7 +164,7 @@ impl<H: WatchHost> Watch<H> {
     pub(crate) fn new(
         service: &Service<H>,
         requester: Requester<'_>,
-        source: Option<Arc<Source>>,
+        account: Account,
         request: wire::WatchRequest,
     ) -> Result<Watch<H>, Refusal> {
         service.check_range(request.range.as_ref().unwrap_or(&wire::KeyRange::default()))?;
@@ -154,7 +174,7 @@ impl<H: WatchHost> Watch<H> {
         let sender = Permissions::lasting(requester, host.state().is_guarded());
         let from = request.from_revision;
         let allowed = from.is_none().then(|| Mutex::new(service.readable(ReadLevel::Linearizable, None).boxed()));
-        Ok(Watch { host, sender, source, filter, from, allowed, progress_interval })
+        Ok(Watch { host, sender, account, filter, from, allowed, progress_interval })
     }
 
     /// Serves the watch until it ends. Returns the error for the client, unless the client is gone.
@@ -187,9 +207,35 @@ impl<H: WatchHost> Watch<H> {
         let mut sender = Sender::begin(self, sink, from - 1).await?;
         // All watches wait for this, so it is costly to begin and end that wait for every event.
         let mut rejected = pin!(self.host.rejected_by_peer());
+        let mut granted = None;
         loop {
-            self.advance(&watching, &mut sender, rejected.as_mut()).await?;
+            match self.advance(&watching, &mut sender, granted.take(), rejected.as_mut()).await {
+                Ok(()) => {}
+                Err(Halt::NoMemory(bytes)) => granted = Box::pin(self.wait_for(bytes, &watching, sender.sink)).await?,
+                Err(Halt::End(end)) => return Err(end),
+            }
         }
+    }
+
+    /// Waits for memory. Returns `None` if the watch has to check its permissions or the node first.
+    async fn wait_for(
+        &self,
+        bytes: usize,
+        watching: &Watching<H::Event>,
+        sink: &impl WatchSink<H::Event>,
+    ) -> Result<Option<Reservation>, End> {
+        let granted = pin!(self.account.take(Resource::Events, bytes));
+        match select(granted, select(pin!(watching.woken()), pin!(sink.closed()))).await {
+            Either::Left((memory, _)) => Ok(Some(memory)),
+            Either::Right((Either::Left(_), _)) => Ok(None),
+            Either::Right((Either::Right(_), _)) => Err(End::Closed),
+        }
+    }
+
+    /// Uses the memory for which the watch has waited if that is enough, and otherwise asks for memory.
+    fn reserve(&self, granted: Option<Reservation>, bytes: usize) -> Result<Reservation, Halt> {
+        let granted = granted.filter(|granted| granted.amount() >= bytes);
+        granted.or_else(|| self.account.try_take(Resource::Events, bytes)).ok_or(Halt::NoMemory(bytes))
     }
 
     async fn first_revision(&self) -> Result<u64, End> {
@@ -221,23 +267,28 @@ impl<H: WatchHost> Watch<H> {
         &self,
         watching: &Watching<H::Event>,
         sender: &mut Sender<'_, H, impl WatchSink<H::Event>>,
+        granted: Option<Reservation>,
         rejected: Pin<&mut impl Future<Output = ()>>,
-    ) -> Result<(), End> {
+    ) -> Result<(), Halt> {
         if self.host.is_removed() {
-            return Err(End::Removed);
+            return Err(End::Removed.into());
         }
         if self.host.is_draining() {
-            return Err(End::Stopping);
+            return Err(End::Stopping.into());
         }
         if self.host.is_unfit() {
-            return Err(End::Unfit);
+            return Err(End::Unfit.into());
         }
-        let step = watching.step(self.host.watches().sizes.batch_bytes);
+        // Events that have arrived during a wait for memory belong to the next batch.
+        let batch_bytes = granted.as_ref().map_or(usize::MAX, Reservation::amount);
+        let step = watching.step(batch_bytes.min(self.host.watches().sizes.batch_bytes));
         self.permit().map_err(End::Refused)?;
         match step {
             Step::Batch { events, through } => {
-                if !events.is_empty() {
-                    let reply = sender.reply(through, events.iter().map(|event| &event.payload));
+                if let Some(first) = events.first() {
+                    let memory = self.reserve(granted, events.iter().map(|event| event.bytes).sum());
+                    let memory = memory.inspect_err(|_| watching.put_back(first.revision))?;
+                    let reply = sender.reply(through, events.iter().map(|event| &event.payload), false, memory);
                     sender.burst_events += events.len();
                     // The events may be evicted from the ring during the wait, so do not hold them.
                     drop(events);
@@ -245,7 +296,7 @@ impl<H: WatchHost> Watch<H> {
                 }
             }
             // Boxed, like the refusal, so that an idle watch does not hold memory for it.
-            Step::Disk(revisions) => Box::pin(self.send_from_disk(watching, sender, revisions)).await?,
+            Step::Disk(revisions) => Box::pin(self.send_from_disk(watching, sender, revisions, granted)).await?,
             Step::Wait { through } if sender.is_progress_due() => {
                 sender.send_progress(through).await?;
             }
@@ -260,7 +311,7 @@ impl<H: WatchHost> Watch<H> {
                 let closed = pin!(sender.sink.closed().map(|()| End::Closed));
                 let removed = rejected.map(|()| End::Removed);
                 if let Either::Right((end, _)) = select(select(woken, due), select(closed, removed)).await {
-                    return Err(end.factor_first().0);
+                    return Err(end.factor_first().0.into());
                 }
             }
         }
@@ -273,131 +324,116 @@ impl<H: WatchHost> Watch<H> {
         watching: &Watching<H::Event>,
         sender: &mut Sender<'_, H, impl WatchSink<H::Event>>,
         revisions: RangeInclusive<u64>,
-    ) -> Result<(), End> {
-        let (mut from, last) = (ChangePosition::start_of(*revisions.start()), *revisions.end());
-        // A revision that was sent in parts needs a final reply, even if no matching event is left.
-        let mut has_parts = false;
-        // The slot is held as long as the part is in memory.
+        granted: Option<Reservation>,
+    ) -> Result<(), Halt> {
+        let (from, last) = (ChangePosition::start_of(*revisions.start()), *revisions.end());
         let hub = self.host.watches();
-        let slot = hub.catch_up_slot();
+        let is_plentiful = granted.is_none() && !self.account.is_contended(Resource::Events);
+        let slot = is_plentiful.then(|| hub.catch_up_slot()).flatten();
         let bounds = PartBounds { bytes: hub.sizes.batch_bytes, revision_bytes: hub.sizes.revision_bytes };
-        loop {
-            let read = |from, last, bounds| self.read(from, last, bounds);
-            let part = match slot {
-                Some(_) => sender.catching_up.read(from, last, bounds, read).await?,
-                None => read(from, last, bounds).await?,
-            };
-            self.permit().map_err(End::Refused)?;
-            if part.is_within_revision() && sender.sink.needs_length() {
-                drop(slot);
-                return self.send_large_revision(watching, sender, part).await;
-            }
-            let (through, is_within_revision) = (part.through(), part.is_within_revision());
-            from = part.next;
-            let mut changes = VecDeque::from(part.changes);
-            let mut events = take_batch(hub, &mut changes);
-            let deadline = self.host.now() + LARGE_PART_TIME_MAX;
-            // A part within a revision is a single batch.
-            while let Some(next) = changes.front().map(|change| change.revision) {
-                let reply = sender.reply(next - 1, events.iter());
-                drop(events);
-                let mut sending = pin!(sender.send(reply));
-                let Some(sent) = timeout(&*self.host, deadline.saturating_sub(self.host.now()), &mut sending).await
-                else {
-                    drop((changes, slot));
-                    watching.have_read(next - 1);
-                    return sending.await;
-                };
-                sent?;
-                events = take_batch(hub, &mut changes);
-            }
-            if is_within_revision {
-                let reply = sender.part(through, events.iter());
-                drop(events);
-                sender.send(reply).await?;
-                has_parts = true;
-                continue;
-            }
-            watching.have_read(through);
-            if !events.is_empty() || has_parts || sender.is_progress_due() {
-                let reply = sender.reply(through, events.iter());
-                drop(events);
-                sender.send(reply).await?;
-            }
-            return Ok(());
+        let granted = Mutex::new(granted);
+        let memory = Mutex::new(Vec::new());
+        let read = async |from, last, bounds| {
+            let part = self.read(from, last, bounds).await?;
+            let reserved = self.reserve(granted.lock().take(), part.changes.iter().map(bytes_of).sum())?;
+            memory.lock().push(reserved);
+            Ok::<_, Halt>(part)
+        };
+        let part = match slot {
+            Some(_) => sender.catching_up.read(from, last, bounds, &read).await?,
+            None => read(from, last, bounds).await?,
+        };
+        self.permit().map_err(End::Refused)?;
+        if part.is_within_revision() {
+            drop(slot);
+            // The memory of the first part stays reserved, which limits how many watches do this at a time.
+            return Ok(self.send_large_revision(watching, sender, part).await?);
         }
+        let through = part.through();
+        let mut changes = VecDeque::from(part.changes);
+        let mut batch = self.take_batch(&mut changes);
+        let deadline = self.host.now() + LARGE_PART_TIME_MAX;
+        while let Some(next) = changes.front().map(|change| change.revision) {
+            let mut sending = pin!(sender.send_batch(next - 1, batch, false));
+            let Some(sent) = timeout(&*self.host, deadline.saturating_sub(self.host.now()), &mut sending).await else {
+                drop((changes, memory, slot));
+                watching.have_read(next - 1);
+                return Ok(sending.await?);
+            };
+            sent?;
+            batch = self.take_batch(&mut changes);
+        }
+        drop((changes, memory, slot));
+        watching.have_read(through);
+        if !batch.0.is_empty() || sender.is_progress_due() {
+            sender.send_batch(through, batch, false).await?;
+        }
+        Ok(())
     }
 
-    /// Sends the revision that begins with `part` to a sink that needs its length. The revision is read
-    /// twice if it has many wanted events, so that it is never in memory as a whole.
+    /// Sends the revision that begins with `part`. If the sink needs its length, the revision is read twice, so that
+    /// it is never in memory as a whole.
     async fn send_large_revision(
         &self,
         watching: &Watching<H::Event>,
         sender: &mut Sender<'_, H, impl WatchSink<H::Event>>,
         mut part: Changes,
     ) -> Result<(), End> {
-        let (hub, revision) = (self.host.watches(), part.next.revision);
-        let bounds = PartBounds { bytes: hub.sizes.batch_bytes, revision_bytes: 4 * hub.sizes.batch_bytes };
-        let encode = |changes: Vec<Change>| take_batch(hub, &mut changes.into());
-        let (mut kept, mut bytes) = (Vec::new(), 0);
+        let (sizes, revision) = (&self.host.watches().sizes, part.next.revision);
+        let bounds = PartBounds { bytes: sizes.batch_bytes, revision_bytes: sizes.revision_bytes };
+        let mut is_preview = sender.sink.needs_length();
         loop {
-            let (next, is_last) = (part.next, !part.is_within_revision());
-            bytes += part.changes.iter().map(Change::bytes).sum::<usize>();
-            let events = encode(part.changes);
-            sender.sink.preview(&events, sender.with_previous);
-            kept = if bytes <= bounds.revision_bytes { kept.into_iter().chain(events).collect() } else { Vec::new() };
-            if is_last {
-                break;
+            self.permit().map_err(End::Refused)?;
+            let next = Some(part.next).filter(|_| part.is_within_revision());
+            let batch = self.take_batch(&mut part.changes.into());
+            if is_preview {
+                sender.sink.preview(&batch.0, sender.with_previous);
+                drop(batch);
+                is_preview = next.is_some();
+            } else if next.is_some() {
+                sender.send_batch(revision - 1, batch, true).await?;
+            } else {
+                // The revision needs a final reply, even if no matching event is left.
+                watching.have_read(revision);
+                return sender.send_batch(revision, batch, false).await;
             }
-            part = self.read(next, revision, bounds).await?;
+            part = self.read(next.unwrap_or(ChangePosition::start_of(revision)), revision, bounds).await?;
         }
-        let mut next = (bytes > bounds.revision_bytes).then_some(ChangePosition::start_of(revision));
-        while let Some(from) = next {
-            let part = self.read(from, revision, bounds).await?;
-            next = Some(part.next).filter(|_| part.is_within_revision());
-            kept = encode(part.changes);
-            if next.is_some() {
-                self.permit().map_err(End::Refused)?;
-                let reply = sender.part(revision - 1, std::mem::take(&mut kept).iter());
-                sender.send(reply).await?;
-            }
-        }
-        self.permit().map_err(End::Refused)?;
-        watching.have_read(revision);
-        if bytes == 0 && !sender.is_progress_due() {
-            return Ok(());
-        }
-        let reply = sender.reply(revision, kept.iter());
-        drop(kept);
-        sender.send(reply).await
     }
 
-    /// Reads changes from disk, on a blocking thread and within the limit on such reads.
+    /// Reads changes from disk on a blocking thread. The turn covers their memory until the caller charges it.
     async fn read(&self, from: ChangePosition, last: u64, bounds: PartBounds) -> Result<Changes, End> {
+        let turn = self.account.take(Resource::WatchReads, 1).await;
         let (reader, filter) = (self.host.state().reader(), self.filter.clone());
         // The watcher kept up, or was allowed to start here. A compaction alone does not end the watch; only
         // missing data does.
         let read =
             move || reader.recent_changes(from, last, bounds, &mut |key, is_delete| filter.interest(key, is_delete));
-        self.host.read_changes(read).await.ok_or(End::Stopping)?.map_err(End::Failed)
+        self.host.read_changes(move || (read(), turn)).await.0.map_err(End::Failed)
+    }
+
+    /// Removes and encodes whole revisions until they fill a batch.
+    fn take_batch(&self, changes: &mut VecDeque<Change>) -> Batch<H::Event> {
+        let hub = self.host.watches();
+        let (mut events, mut bytes, mut memory, mut revision) = (Vec::new(), 0, 0, 0);
+        while let Some(change) = changes.pop_front_if(|it| bytes < hub.sizes.batch_bytes || it.revision == revision) {
+            (bytes, revision) = (bytes + change.bytes(), change.revision);
+            let (event, event_bytes) = (hub.encode)(watch_event(change));
+            events.push(event);
+            memory += event_bytes;
+        }
+        (events, self.account.charge(Resource::Events, memory))
     }
 }
 
-/// Removes and encodes whole revisions until they fill a batch.
-fn take_batch<P>(hub: &WatchHub<P>, changes: &mut VecDeque<Change>) -> Vec<P> {
-    let (mut events, mut bytes, mut revision) = (Vec::new(), 0, 0);
-    while let Some(change) = changes.pop_front_if(|change| bytes < hub.sizes.batch_bytes || change.revision == revision)
-    {
-        (bytes, revision) = (bytes + change.bytes(), change.revision);
-        events.push((hub.encode)(watch_event(change)).0);
-    }
-    events
+fn bytes_of(change: &Change) -> usize {
+    change.bytes() + EVENT_OVERHEAD_BYTES
 }
 
 /// The client's stream, and when the next progress report is due.
 struct Sender<'a, H, S> {
     host: &'a H,
-    source: Option<&'a Arc<Source>>,
+    account: &'a Account,
     sink: &'a mut S,
     with_previous: bool,
     interval: Option<Duration>,
@@ -413,7 +449,7 @@ impl<'a, H: WatchHost, S: WatchSink<H::Event>> Sender<'a, H, S> {
         let with_previous = watch.filter.previous;
         let mut sender = Sender {
             host: &*watch.host,
-            source: watch.source.as_ref(),
+            account: &watch.account,
             sink,
             with_previous,
             interval: watch.progress_interval,
@@ -421,18 +457,29 @@ impl<'a, H: WatchHost, S: WatchSink<H::Event>> Sender<'a, H, S> {
             burst_events: 0,
             catching_up: CatchingUp::new(&watch.host.watches().sizes),
         };
-        sender.send(sender.reply(revision, std::iter::empty())).await?;
+        sender.send(sender.progress(revision)).await?;
         Ok(sender)
     }
 
-    fn reply<'e>(&self, through: u64, events: impl Iterator<Item = &'e H::Event> + Clone) -> S::Frame {
-        self.host.count(self.source, events.clone(), self.with_previous);
-        self.sink.reply(through, events, self.with_previous, false)
+    fn reply<'e>(
+        &self,
+        through: u64,
+        events: impl Iterator<Item = &'e H::Event> + Clone,
+        is_part: bool,
+        memory: Reservation,
+    ) -> S::Frame {
+        self.host.count(self.account, events.clone(), self.with_previous);
+        self.sink.reply(through, events, self.with_previous, is_part, memory)
     }
 
-    fn part<'e>(&self, through: u64, events: impl Iterator<Item = &'e H::Event> + Clone) -> S::Frame {
-        self.host.count(self.source, events.clone(), self.with_previous);
-        self.sink.reply(through, events, self.with_previous, true)
+    fn progress(&self, through: u64) -> S::Frame {
+        self.reply(through, std::iter::empty(), false, self.account.charge(Resource::Events, 0))
+    }
+
+    async fn send_batch(&mut self, through: u64, (events, memory): Batch<H::Event>, is_part: bool) -> Result<(), End> {
+        let reply = self.reply(through, events.iter(), is_part, memory);
+        drop(events);
+        self.send(reply).await
     }
 
     async fn send(&mut self, reply: S::Frame) -> Result<(), End> {
@@ -457,7 +504,7 @@ impl<'a, H: WatchHost, S: WatchSink<H::Event>> Sender<'a, H, S> {
     async fn send_progress(&mut self, through: u64) -> Result<(), End> {
         let Some(interval) = self.interval else { return Ok(()) };
         if self.host.age().is_some_and(|age| age <= interval.max(PROGRESS_AGE_MAX)) {
-            return self.send(self.reply(through, std::iter::empty())).await;
+            return self.send(self.progress(through)).await;
         }
         self.next_progress = Some(self.host.now() + interval);
         Ok(())

@@ -438,7 +438,7 @@ impl Node {
             disk_rooms: [None; 2],
             is_short_of_space: false,
             batch_since: None,
-            watches: Watches::new(settings.watches_max),
+            watches: Watches::default(),
             linked: LinkedMembers::new(links.clone()),
             links,
             refusal,

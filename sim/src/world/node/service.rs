@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use protocol::Reception;
 use protocol::internal::Source;
 use protocol::internal::settings::is_quota_exceeded;
+use protocol::internal::sharing::{Ledger, Plan, Resource};
 use replica::internal::Capacity;
 use replica::internal::access::Permissions;
 use replica::internal::audit::OwnKey;
@@ -47,6 +48,7 @@ pub(crate) struct SimServiceHost {
     pub(crate) effects: Outbox<Effect>,
     pub(crate) clocks: Mutex<Clocks>,
     pub(crate) watches: Arc<WatchHub<wire::WatchEvent>>,
+    pub(crate) ledger: Ledger,
     pub(crate) is_draining: AtomicBool,
     pub(crate) has_gone_back: AtomicBool,
     pub(crate) is_unfit: AtomicBool,
@@ -81,7 +83,11 @@ impl SimServiceHost {
         has_gone_back: bool,
         settings: &Settings,
     ) -> Arc<Service<SimServiceHost>> {
+        let plan = Plan::of(256 << 20)
+            .with_limit(Resource::NativeWatches, settings.watches_max)
+            .with_limit(Resource::Events, settings.event_bytes_max);
         let service_host = SimServiceHost {
+            ledger: Ledger::new(plan, ()),
             inputs: Outbox::default(),
             reads: Outbox::default(),
             state: SharedState::of(machine),
@@ -222,6 +228,13 @@ impl ServiceHost for SimServiceHost {
     }
 }
 
+/// Pairs of clients share a name, and some pairs share an address too.
+pub(super) fn source_of(client: usize) -> Arc<Source> {
+    let port = u8::try_from(client).expect("there are few clients");
+    let address = SocketAddr::from(([10, 0, 0, port / 3], port.into()));
+    Arc::new(Source::new(Some(user_name(client / 2).into()), Some(address)))
+}
+
 fn refusal_of(error: QueryError) -> Refused {
     match error {
         QueryError::Refused(refused) => refused,
@@ -303,10 +316,7 @@ impl World {
         }
         let answers = process.answers.clone();
         let service_host = process.service.host().clone();
-        // Pairs of clients share a name, and some pairs share an address too.
-        let port = u8::try_from(client).expect("there are few clients");
-        let address = SocketAddr::from(([10, 0, 0, port / 3], port.into()));
-        let source = Arc::new(Source::new(Some(user_name(client / 2).into()), Some(address)));
+        let source = source_of(client);
         let caller = Caller { principal: Principal::User(user_name(client).into()), source: Some(source.clone()), api };
         match ask {
             ClientRequest::Call(request) => {

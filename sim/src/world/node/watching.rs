@@ -4,18 +4,18 @@
 
 use crate::environment::schedule::Time;
 use crate::workload::user_name;
-use crate::world::node::service::SimServiceHost;
+use crate::world::node::service::{SimServiceHost, source_of};
 use crate::world::watchers::AtWatcher;
 use crate::world::{Event, Phase, World};
 use bytes::Bytes;
 use futures_channel::oneshot;
 use futures_util::FutureExt;
 use futures_util::future::Shared;
+use protocol::internal::sharing::{Reservation, Resource};
 use replica::internal::Maintainer;
 use replica::internal::gate::{Api, Caller, Intent, Principal, Refusal};
 use replica::internal::requests::Refused;
 use replica::internal::runtime::Runtime;
-use replica::internal::shares::{Holder, Pool};
 use replica::internal::watch::{GatheredPart, Progress, StreamProgress, WatchHost, WatchHub, WatchSink};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,20 +32,13 @@ const SLOW_CONSUMER_TIME: (Duration, Duration) = (Duration::from_millis(100), Du
 type StreamId = (usize, u64);
 
 /// The watches of one process.
+#[derive(Default)]
 pub(crate) struct Watches {
-    slots: Pool,
     streams: BTreeMap<StreamId, Stream>,
     is_gathering: bool,
     progress: StreamProgress,
     /// The highest revision of an event or a notification so far, for the check of `progress`.
     revision_sent: u64,
-}
-
-impl Watches {
-    pub(crate) fn new(watches_max: usize) -> Watches {
-        let (streams, is_gathering, progress, revision_sent) = Default::default();
-        Watches { slots: Pool::new(watches_max), streams, is_gathering, progress, revision_sent }
-    }
 }
 
 struct Stream {
@@ -80,9 +73,9 @@ impl WatchHost for SimServiceHost {
         std::future::pending().await
     }
 
-    async fn read_changes<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    async fn read_changes<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> T {
         self.count("watch: read from disk");
-        Some(self.blocking(read).await)
+        self.blocking(read).await
     }
 }
 
@@ -95,7 +88,7 @@ struct Sink {
 }
 
 impl WatchSink<wire::WatchEvent> for Sink {
-    type Frame = wire::WatchReply;
+    type Frame = (wire::WatchReply, Reservation);
     type Closed = &'static str;
 
     fn reply<'e>(
@@ -104,11 +97,14 @@ impl WatchSink<wire::WatchEvent> for Sink {
         events: impl Iterator<Item = &'e wire::WatchEvent> + Clone,
         with_previous: bool,
         is_part: bool,
-    ) -> wire::WatchReply {
+        memory: Reservation,
+    ) -> Self::Frame {
+        let bytes: usize = events.clone().map(prost::Message::encoded_len).sum();
+        assert!(memory.amount() >= bytes, "events of {bytes} bytes are charged as {memory:?}");
         // Another watcher may have wanted previous values.
         let for_client =
             |event: wire::WatchEvent| wire::WatchEvent { previous: event.previous.filter(|_| with_previous), ..event };
-        wire::WatchReply { part: is_part, ..reply_of(through, events.cloned().map(for_client).collect()) }
+        (wire::WatchReply { part: is_part, ..reply_of(through, events.cloned().map(for_client).collect()) }, memory)
     }
 
     fn needs_length(&self) -> bool {
@@ -129,7 +125,7 @@ impl WatchSink<wire::WatchEvent> for Sink {
         });
     }
 
-    async fn send(&mut self, reply: wire::WatchReply) -> Result<(), &'static str> {
+    async fn send(&mut self, (reply, _memory): Self::Frame) -> Result<(), &'static str> {
         if !self.announced.is_empty() {
             let expected = self.announced.drain(..reply.events.len().min(self.announced.len()));
             assert!(expected.eq(keys_of(&reply.events)), "a watch sends other events than it has announced");
@@ -137,6 +133,9 @@ impl WatchSink<wire::WatchEvent> for Sink {
         }
         let id = self.id;
         self.host.wait(move |world, node| world.send_reply(node, id, reply)).await;
+        if self.host.ledger.account(None).is_contended(Resource::Events) {
+            self.host.count("watch: waited for memory");
+        }
         self.closed.clone().now_or_never().map_or(Ok(()), |_| Err("the client is gone"))
     }
 
@@ -170,28 +169,32 @@ impl World {
         }
         // At the end of a run, every watcher must be able to get its events.
         let user = user_name(self.watchers[watcher].client);
-        let principal =
-            if self.phase == Phase::Faulty { Principal::User(user.as_str().into()) } else { Principal::Local };
-        let caller = Caller { principal, source: None, api: Api::Native };
+        let source = Some(source_of(watcher));
+        let caller = if self.phase == Phase::Faulty {
+            Caller { principal: Principal::User(user.into()), source, api: Api::Native }
+        } else {
+            Caller { source, ..Caller::LOCAL }
+        };
         let request = request.clone();
         let (id, (open, closed)) = ((watcher, stream), oneshot::channel());
         let stream = Stream { from: None, progress: None, has_parts: false, arrives: Time::START, _open: open };
         process.watches.streams.insert(id, stream);
         let mut sink =
             Sink { host: process.service.host().clone(), id, closed: closed.shared(), announced: Vec::new() };
-        let (slots, holder) = (&process.watches.slots, Holder::on_connection(Some(user.into()), None));
-        let (used, slot) = (slots.used(), slots.take(&holder));
-        assert!(slots.used() <= slots.capacity(), "node {}: {} watches exceed the reserve", node + 1, slots.used());
-        assert!(slot.is_some() || used >= slots.limit(), "node {}: refuses a watch below its limit", node + 1);
-        self.counters.add("watch: admitted from the reserve", (slot.is_some() && used >= slots.limit()).into());
-        let is_refused = slot.is_none() && self.phase == Phase::Faulty;
         self.spawn(node, move |this| async move {
-            let _slot = slot;
             let watch = async {
-                if is_refused {
-                    return Err(Refusal::ShareUsedUp("the caller has used up its share".to_owned()));
+                let entered = this.gate().enter(caller, Intent::Watch(&request)).await;
+                let ledger = &this.host().ledger;
+                let used = ledger.used(Resource::NativeWatches);
+                let limit = ledger.limit(Resource::NativeWatches);
+                let capacity = ledger.plan().capacity(Resource::NativeWatches);
+                assert!(used <= capacity, "node {}: {used} watches exceed the reserve", node + 1);
+                let is_refused = matches!(entered, Err(Refusal::ShareUsedUp(_)));
+                assert!(!is_refused || used >= limit, "node {}: refuses a watch below its limit", node + 1);
+                if entered.is_ok() && used > limit {
+                    this.host().count("watch: admitted from the reserve");
                 }
-                this.gate().enter(caller, Intent::Watch(&request)).await?.watch(request, &mut sink).await
+                entered?.watch(request, &mut sink).await
             };
             if let Err(refusal) = watch.await {
                 assert!(refusal.code() != wire::ErrorCode::Invalid, "a valid watch was rejected: {refusal}");
@@ -214,6 +217,12 @@ impl World {
         host.is_draining.store(true, Ordering::Relaxed);
         host.watches.wake_all();
         self.run_tasks_soon(node);
+    }
+
+    /// Whether the watches have given back all their memory and turns.
+    pub(crate) fn are_ledgers_balanced(&self) -> bool {
+        let mut ledgers = self.nodes.iter().filter_map(|node| Some(&node.process.as_ref()?.service.host().ledger));
+        ledgers.all(|ledger| ledger.used(Resource::Events) + ledger.used(Resource::WatchReads) == 0)
     }
 
     fn watches_of(&mut self, node: usize) -> &mut Watches {

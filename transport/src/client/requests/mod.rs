@@ -2,14 +2,13 @@
 
 mod streams;
 
+use crate::client::activity::{Activity, InProgress};
 use crate::client::codec::Framed;
 use crate::client::codec::{BodyError, DRAINED, kind};
 use crate::client::counting::{count_transaction_parts, field};
 use crate::client::listener::{ListenerShared, SHUTTING_DOWN};
 use crate::client::relay::RELAYS_PER_CONNECTION_MAX;
 use crate::client::response_stream::{AnswerClosed, ResponseStream};
-use crate::client::sharing::activity::{Activity, InProgress};
-use crate::client::sharing::budget::Reservation;
 use crate::quic;
 use crate::quic::error::{Refusal, RefusalCode};
 use crate::quic::frame::{Envelope, Frame, FrameError, FrameReader, put_frame};
@@ -21,6 +20,7 @@ use pki::{Identity, Role};
 use prost::Message as _;
 use protocol::internal::Source;
 use protocol::internal::replica::ForwardedRequest;
+use protocol::internal::sharing::{Account, Reservation, Resource};
 use protocol::proto::client as wire;
 use protocol::proto::client::ErrorCode;
 use protocol::{Request, Response};
@@ -99,6 +99,10 @@ struct ConnectionShared {
 }
 
 impl ConnectionShared {
+    fn account(&self) -> &Account {
+        self.listener.ledger.account(Some(&self.source))
+    }
+
     fn is_removed(&self) -> bool {
         self.listener.service.is_removed(&self.client)
     }
@@ -311,6 +315,12 @@ async fn read_requests(
             Ok(None) => return Ok(()),
             Ok(Some(envelope)) => {
                 let responder = admit(shared, replies, envelope.request, envelope.length as usize).await;
+                if responder.memory.is_none() {
+                    let text = "too many requests wait for this node's memory; retry in a moment";
+                    responder.answer(Response::error(ErrorCode::Unavailable, text));
+                    reader.skip_body(envelope.length.into()).await?;
+                    continue;
+                }
                 // The service copies a put and responds to a get promptly, so neither keeps the
                 // buffer.
                 if matches!(envelope.kind, kind::GET | kind::PUT)
@@ -379,7 +389,10 @@ async fn admit(shared: &Arc<ConnectionShared>, replies: &Arc<Replies>, request: 
             Err(_) => semaphore.acquire_many(permits).await.expect(NEVER_CLOSED).forget(),
         }
     }
-    let memory = shared.listener.request_bytes.take(shared.source.key(), charged as usize).await;
+    // A client with requests in progress probably has more of them behind this one.
+    let window = quic::CLIENT_STREAM_WINDOW_BYTES as usize;
+    let unread_bytes = if shared.account().held(Resource::Requests) > 0 { window } else { window.min(body_bytes) };
+    let memory = shared.account().take_for_request(charged as usize, unread_bytes).await;
     tokio::task::consume_budget().await;
     let mut state = replies.lock();
     state.outstanding += 1;
@@ -389,7 +402,7 @@ async fn admit(shared: &Arc<ConnectionShared>, replies: &Arc<Replies>, request: 
         replies: replies.clone(),
         request,
         charged,
-        _memory: memory,
+        memory,
         forwarded_for: None,
         unanswered: Unanswered::Read,
         answered: false,
@@ -487,7 +500,8 @@ pub struct Responder {
     replies: Arc<Replies>,
     request: u64,
     charged: u32,
-    _memory: Reservation,
+    /// `None` if the request has to be refused.
+    memory: Option<Reservation>,
     /// The client of the member that has forwarded the request.
     forwarded_for: Option<Arc<Source>>,
     unanswered: Unanswered,
@@ -691,7 +705,7 @@ async fn write_in_pieces(
         }
         let piece = left.slice(..left.len().min(WRITTEN_BYTES_MAX));
         let bytes = piece.len();
-        shared.listener.unread.write(stream, &mut [piece]).await?;
+        shared.listener.unread.write(stream, &mut [piece], || false).await?;
         left.advance(bytes);
         shared.forget_replies(bytes);
     }

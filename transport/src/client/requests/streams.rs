@@ -11,6 +11,7 @@ use crate::quic::frame::{Envelope, FrameError, FrameReader, put_frame};
 use bytes::BytesMut;
 use prost::Message as _;
 use protocol::internal::maintenance::{MaintenanceRequest, REQUEST_BYTES_MAX};
+use protocol::internal::sharing::Resource;
 use protocol::proto::client as wire;
 use protocol::proto::client::ErrorCode;
 use quinn::{Connection, RecvStream, SendStream};
@@ -65,7 +66,7 @@ async fn serve_admin(shared: Arc<ConnectionShared>, send: SendStream, mut reader
     let charged = charged.expect("the length of a frame has 32 bits");
     let _memory = (
         shared.request_bytes.acquire_many(charged).await,
-        listener.request_bytes.take(shared.source.key(), charged as usize).await,
+        shared.account().take(Resource::Requests, charged as usize).await,
     );
     let Ok(Ok(frame)) = tokio::time::timeout(BODY_TIMEOUT, reader.body(envelope)).await else { return };
     let mut stream =
@@ -77,7 +78,7 @@ async fn serve_admin(shared: Arc<ConnectionShared>, send: SendStream, mut reader
         reply = reply => reply,
         () = stream.stopped() => return,
     };
-    if stream.write(&mut admin::reply_frame(envelope.request, reply)).await.is_ok() {
+    if stream.write(&mut admin::reply_frame(envelope.request, reply), || false).await.is_ok() {
         stream.finish();
     }
 }
@@ -117,7 +118,7 @@ async fn serve_watch(shared: Arc<ConnectionShared>, send: SendStream, mut reader
                 vec![connection_slot, listener_slot],
                 shared.activity.begin(),
             );
-            let responder = WatchResponder { stream, source: shared.source.clone() };
+            let responder = WatchResponder { stream, source: shared.source.clone(), account: shared.account().clone() };
             return shared.listener.service.watch(&shared.client, request, responder);
         }
         (Err(cause), _) => (ErrorCode::Invalid, format!("the watch request cannot be decoded: {cause}")),

@@ -17,6 +17,7 @@ use etcd_api::etcdserverpb::{
     TxnRequest, TxnResponse,
 };
 use etcd_api::mvccpb::KeyValue;
+use protocol::internal::sharing::Reservation;
 use replica::internal::watch::WatchSink;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -211,6 +212,7 @@ impl WatchSink<SharedEvent> for FirstEvent {
         mut events: impl Iterator<Item = &'e SharedEvent> + Clone,
         _with_previous: bool,
         _is_part: bool,
+        _memory: Reservation,
     ) -> Option<u64> {
         events.next().map(SharedEvent::revision)
     }

@@ -14,10 +14,12 @@ use super::{ClientLink, EtcdService};
 use crate::service::gate::{Operation, Ticket};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt, iter, unfold};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, MethodDescriptor};
 use protocol::internal::formats::count_json_parts;
+use protocol::internal::sharing::{Resource, keeping};
 use responses::Transcoder;
 use serde_json::value::RawValue;
 use serde_json::{Deserializer, json};
@@ -44,7 +46,7 @@ pub(crate) struct JsonCalls {
 pub(crate) enum JsonAnswer {
     Whole(Vec<u8>),
     /// One large message, or one line for each message of a stream. An error means that a message is incomplete.
-    Parts(BoxStream<'static, Result<Vec<u8>, Status>>),
+    Parts(BoxStream<'static, Result<Bytes, Status>>),
 }
 
 impl JsonCalls {
@@ -55,8 +57,7 @@ impl JsonCalls {
     /// The maximum body size: the largest request in base64, plus a margin for field names and
     /// whitespace.
     pub(crate) fn bytes_max(&self, method: &Method) -> u64 {
-        (if method.operation == Operation::LogIn { SMALL_BYTES_MAX } else { 2 * self.api.limits.request_bytes_max })
-            as u64
+        (if method.operation == Operation::LogIn { SMALL_BYTES_MAX } else { 2 * self.api.request_bytes_max }) as u64
     }
 
     /// Executes a call that has been admitted.
@@ -86,7 +87,13 @@ impl JsonCalls {
         let Some(first) = transcoder.next().await? else { return Ok(JsonAnswer::Whole(Vec::new())) };
         if method.is_server_streaming() || transcoder.is_within_message() {
             let rest = unfold(Some(transcoder), next_part);
-            return Ok(JsonAnswer::Parts(iter([Ok(first)]).chain(rest).boxed()));
+            let account = ticket.account().clone();
+            let resource = if method.name() == "Watch" { Resource::Events } else { Resource::Responses };
+            let hold = move |json: Vec<u8>| {
+                let memory = account.charge(resource, json.len());
+                keeping(json, memory)
+            };
+            return Ok(JsonAnswer::Parts(iter([Ok(first)]).chain(rest).map(move |part| part.map(&hold)).boxed()));
         }
         // An error may come after the message.
         transcoder.next().await.map(|_| JsonAnswer::Whole(first))

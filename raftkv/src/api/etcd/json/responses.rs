@@ -7,7 +7,7 @@
 use crate::api::etcd::grpc::PREFIX_BYTES;
 use crate::service::sharing::background;
 use axum::body::Body;
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use http_body_util::BodyExt;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use prost_reflect::{DynamicMessage, FieldDescriptor, MessageDescriptor, MethodDescriptor, SerializeOptions};
@@ -26,6 +26,8 @@ static CONVERSIONS: Semaphore = Semaphore::const_new(2);
 pub(super) struct Transcoder {
     body: Body,
     unread: BytesMut,
+    /// The frames that were copied for the current text. They keep its memory reserved.
+    frames: Vec<Bytes>,
     message: MessageDescriptor,
     /// The text around each message.
     wrapper: [&'static str; 2],
@@ -44,7 +46,7 @@ struct LargeMessage {
 impl Transcoder {
     pub(super) fn new(method: &MethodDescriptor, body: Body) -> Transcoder {
         let wrapper = if method.is_server_streaming() { ["{\"result\":", "}\n"] } else { ["", ""] };
-        Transcoder { body, unread: BytesMut::new(), message: method.output(), wrapper, large: None }
+        Transcoder { body, unread: BytesMut::new(), frames: Vec::new(), message: method.output(), wrapper, large: None }
     }
 
     /// Whether the text so far ends within a message.
@@ -54,6 +56,11 @@ impl Transcoder {
 
     /// Returns the next text, or `None` if the call has ended successfully.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<u8>>, Status> {
+        self.frames.clear();
+        if self.unread.is_empty() {
+            // An idle watch must not keep the buffer of its largest event.
+            self.unread = BytesMut::new();
+        }
         let mut json = Vec::new();
         if self.large.is_none() {
             if !self.fill(PREFIX_BYTES).await? {
@@ -141,6 +148,7 @@ impl Transcoder {
                 return if status.code() == Code::Ok { Ok(false) } else { Err(status) };
             }
             self.unread.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
+            self.frames.extend(frame.into_data());
         }
         Ok(true)
     }
@@ -168,7 +176,6 @@ fn malformed(cause: impl std::fmt::Display) -> Status {
 mod tests {
     use super::*;
     use crate::api::etcd::grpc::{respond, start_message};
-    use bytes::Bytes;
     use etcd_api::etcdserverpb::{RangeResponse, ResponseHeader};
     use etcd_api::mvccpb::KeyValue;
     use futures_util::stream::iter;

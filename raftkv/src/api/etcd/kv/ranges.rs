@@ -9,7 +9,7 @@
 use super::key_value;
 use crate::api::etcd::call::reply;
 use crate::api::etcd::errors::{empty_key, invalid_sort_option, is_compacted, request_too_large, status_of, stopped};
-use crate::api::etcd::grpc::{Encoded, decode, start_message};
+use crate::api::etcd::grpc::{Encoded, decode, hold_message, start_message};
 use crate::api::etcd::{EtcdApi, Messages, signed};
 use crate::service::gate::streaming::StartedResponse;
 use bytes::Bytes;
@@ -17,10 +17,10 @@ use etcd_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use etcd_api::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use futures_util::stream::{StreamExt, TryStreamExt, iter, unfold};
 use prost::Message;
+use protocol::internal::sharing::keeping;
 use protocol::internal::successor;
 use replica::internal::requests::is_filtered;
 use tonic::Status;
-use transport::internal::keeping;
 use transport::proto::client as wire;
 
 /// The largest response that is encoded in one piece, unless it is a single key-value pair.
@@ -48,7 +48,7 @@ impl EtcdApi {
         let scan = scan(decode(message)?)?;
         loop {
             let Measured { mut answer, length, is_whole, kept } = self.measure(&scan).await?;
-            if is_whole && let Some(whole) = self.limits.hold_message(self.ticket.caller().key(), length, &answer) {
+            if is_whole && let Some(whole) = hold_message(self.ticket.account(), length, &answer) {
                 return Ok(Encoded::Whole(whole));
             }
             answer.kvs = Vec::new();
@@ -144,7 +144,7 @@ impl EtcdApi {
             let part_bytes = part.encoded_len();
             length += part_bytes;
             kvs.append(&mut part.kvs);
-            let reserve = |bytes| self.limits.reserve_part(self.ticket.caller().key(), bytes);
+            let reserve = |bytes| self.reserve_part(bytes);
             if is_whole && length > UNRESERVED_BYTES_MAX && kvs.len() > 1 {
                 let memory = (length <= GATHERED_BYTES_MAX).then(|| reserve(part_bytes)).flatten();
                 is_whole = memory.is_some();
@@ -155,7 +155,7 @@ impl EtcdApi {
                 gathered.clear();
                 kept = kept.filter(|_| length <= KEPT_BYTES_MAX).and_then(|mut kept| {
                     let memory = reserve(part.encoded_len())?;
-                    kept.push(keeping(part.encode_to_vec().into(), memory));
+                    kept.push(keeping(part.encode_to_vec(), memory));
                     Some(kept)
                 });
             }

@@ -1,7 +1,7 @@
 //! Reads and writes the messages of `LeaseKeepAlive` without tonic, whose buffers cost more than a
 //! renewal does if the client opens a stream for it.
 
-use crate::api::etcd::grpc::{PREFIX_BYTES, STREAMED_BYTES_MAX, announced_length, decode, respond};
+use crate::api::etcd::grpc::{PREFIX_BYTES, STREAMED_BYTES_MAX, announced_length, decode, decompress, respond};
 use crate::api::etcd::{EtcdApi, status_of};
 use crate::service::gate::{Intent, Operation};
 use axum::body::Body;
@@ -45,7 +45,7 @@ impl EtcdApi {
         let api = self.clone();
         let request = move |message: Bytes| match message[0] {
             0 => decode(message),
-            _ => decode(api.limits.decompress(api.ticket.caller(), &message, &headers, STREAMED_BYTES_MAX)?.0),
+            _ => decode(decompress(|bytes| api.take_for_request(bytes), &message, &headers, STREAMED_BYTES_MAX)?.0),
         };
         messages(body).map(move |message| message.and_then(&request))
     }

@@ -9,11 +9,10 @@ use crate::api::etcd::{EtcdApi, signed};
 use etcd_api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use futures_util::future::{BoxFuture, FutureExt, OptionFuture, ready};
 use futures_util::stream::{BoxStream, Stream, StreamExt, iter, once, poll_fn};
-use protocol::internal::CallerKey;
+use protocol::internal::sharing::{Account, Reservation, Resource};
 use std::collections::{HashMap, HashSet};
 use std::task::Poll;
 use tonic::Status;
-use transport::internal::{Budget, Reservation};
 use transport::proto::client as wire;
 use wire::ErrorCode;
 
@@ -35,25 +34,24 @@ struct Batch {
 
 impl Batch {
     /// Reserves the memory for one more request.
-    fn reserve(&mut self, budget: &Budget, caller: CallerKey) -> bool {
+    fn reserve(&mut self, account: &Account) -> bool {
         match self.ids.len() {
             ..FREE_BATCH => true,
             BATCH_MAX.. => false,
             count @ KEEP_ALIVES_MAX.. if count % WAITING_PER_RENEWAL != 0 => true,
-            _ => budget.try_take(caller, RENEWAL_BYTES).map(|more| self.memory.push(more)).is_some(),
+            _ => account.try_take(Resource::Requests, RENEWAL_BYTES).map(|more| self.memory.push(more)).is_some(),
         }
     }
 }
 
 fn batches(
     requests: impl Stream<Item = Result<LeaseKeepAliveRequest, Status>> + Unpin,
-    budget: Budget,
-    caller: CallerKey,
+    account: Account,
 ) -> impl Stream<Item = Result<Batch, Status>> {
     let (mut requests, mut failure) = (requests.fuse(), None);
     poll_fn(move |context| {
         let mut batch = Batch { ids: Vec::new(), memory: Vec::new() };
-        while failure.is_none() && batch.reserve(&budget, caller) {
+        while failure.is_none() && batch.reserve(&account) {
             match requests.poll_next_unpin(context) {
                 Poll::Ready(Some(Ok(request))) => batch.ids.push(request.id),
                 Poll::Ready(Some(Err(error))) => failure = Some(error),
@@ -76,13 +74,10 @@ impl EtcdApi {
         R: Stream<Item = Result<LeaseKeepAliveRequest, Status>> + Unpin,
     {
         let api = self.clone();
-        let mut answers =
-            batches(requests, self.gate.memory().requests.clone(), self.ticket.caller().key()).flat_map(move |batch| {
-                match batch {
-                    Ok(batch) => api.clone().keep_all_alive(batch),
-                    Err(error) => once(ready(Err(error))).boxed(),
-                }
-            });
+        let mut answers = batches(requests, self.ticket.account().clone()).flat_map(move |batch| match batch {
+            Ok(batch) => api.clone().keep_all_alive(batch),
+            Err(error) => once(ready(Err(error))).boxed(),
+        });
         let mut has_failed = false;
         poll_fn(move |context| {
             if has_failed {

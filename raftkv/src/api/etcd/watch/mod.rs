@@ -65,7 +65,7 @@ impl EtcdApi {
     pub(super) fn open_watches(&self, headers: HeaderMap, body: Body, refusal: Option<Refusal>) -> Response {
         let ended = self.end_of_stream();
         let requests = self.requests(headers, body);
-        let joined_bytes_max = self.limits.request_bytes_max.min(JOINED_BYTES_MAX);
+        let joined_bytes_max = self.request_bytes_max.min(JOINED_BYTES_MAX);
         let (outbox, responses) = outbox::new(joined_bytes_max, self.priority.clone());
         let (subtasks, running_watches) = Subtasks::new();
         let stream = WatchStream {
@@ -195,7 +195,7 @@ impl WatchStream {
         let id = responder.choose_id(create.watch_id).ok_or("mvcc: duplicate watch ID provided on the WatchStream")?;
         let from = *request.from_revision.get_or_insert(newest + 1);
         let subtask = (!request.no_puts || !request.no_deletes).then(|| {
-            let fragment_bytes_max = create.fragment.then_some(self.api.limits.request_bytes_max);
+            let fragment_bytes_max = create.fragment.then_some(self.api.request_bytes_max);
             let compacted = self.api.ticket.state().reader().compacted_revision();
             let (sink, progress) = Sink::new(id, self.responder.clone(), fragment_bytes_max, compacted);
             let (watch, abort) = abortable(ticket.clone().serve_watch(request, sink));

@@ -171,7 +171,8 @@ mod tests {
     fn response((watch_id, revision, revisions, fragment): Summary) -> Response {
         let kv = |mod_revision| Some(wire::KeyValue { mod_revision, ..wire::KeyValue::default() });
         let shared = |revision| SharedEvent::new(wire::WatchEvent { kv: kv(revision), ..Default::default() }).0;
-        let events = revisions.into_iter().map(|it| Event { shared: shared(it), with_previous: false }).collect();
+        let events =
+            revisions.into_iter().map(|it| Event { shared: shared(it), with_previous: false, memory: None }).collect();
         let header = Some(ResponseHeader { revision, ..ResponseHeader::default() });
         Response {
             head: WatchResponse { header, watch_id, fragment, ..WatchResponse::default() },
@@ -233,7 +234,7 @@ mod tests {
         let (outbox, _responses) = new(0, Arc::default());
         let previous = Some(wire::KeyValue { value: vec![0; BYTES_MAX].into(), ..wire::KeyValue::default() });
         let (shared, _) = SharedEvent::new(wire::WatchEvent { previous, ..Default::default() });
-        let events = || vec![Event { shared: shared.clone(), with_previous: false }];
+        let events = || vec![Event { shared: shared.clone(), with_previous: false, memory: None }];
         let send = || outbox.send(Response { events: events(), ..Response::default() }).now_or_never();
         assert_eq!(std::iter::from_fn(send).count(), 1);
     }

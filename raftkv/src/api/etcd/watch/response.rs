@@ -13,6 +13,7 @@ use etcd_api::mvccpb::{self, event::EventType};
 use futures_util::stream::{Stream, StreamExt, poll_fn};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
+use protocol::internal::sharing::{Reservation, keeping};
 use std::task::Poll;
 use tonic::Status;
 use transport::proto::client as wire;
@@ -49,6 +50,8 @@ pub(super) enum Framing {
 pub(super) struct Event {
     pub(super) shared: SharedEvent,
     pub(super) with_previous: bool,
+    /// The last event of a reply holds the memory for all of them.
+    pub(super) memory: Option<Reservation>,
 }
 
 impl From<WatchResponse> for Response {
@@ -95,10 +98,12 @@ pub(super) fn encoded(
     let (mut responses, mut events, mut failure) = (responses.fuse(), Vec::<Event>::new().into_iter(), None);
     poll_fn(move |context| {
         let mut out = Vec::new();
+        let mut memory = Vec::new();
         while failure.is_none() && out.len() < PIECE_BYTES {
             if let Some(event) = events.next() {
                 start_field(EVENTS, event.encoded_len(), &mut out);
                 event.pieces().into_iter().for_each(|piece| out.put_slice(piece));
+                memory.extend(event.memory);
                 continue;
             }
             match responses.poll_next_unpin(context) {
@@ -111,7 +116,7 @@ pub(super) fn encoded(
                 Poll::Pending | Poll::Ready(None) => break,
             }
         }
-        Poll::Ready(if out.is_empty() { failure.take().map(Err) } else { Some(Ok(out.into())) })
+        Poll::Ready(if out.is_empty() { failure.take().map(Err) } else { Some(Ok(keeping(out, memory))) })
     })
 }
 
@@ -176,7 +181,7 @@ mod tests {
             let event = wire::WatchEvent { deleted: bytes == 0, kv: Some(kv(bytes)), previous: previous.map(kv) };
             let (shared, _) = SharedEvent::new(event);
             for with_previous in [true, false] {
-                response.events.push(Event { shared: shared.clone(), with_previous });
+                response.events.push(Event { shared: shared.clone(), with_previous, memory: None });
                 let prev_kv = previous.filter(|_| with_previous).map(kv).map(key_value);
                 expected.push(mvccpb::Event { r#type: (bytes == 0).into(), kv: Some(key_value(kv(bytes))), prev_kv });
             }

@@ -5,6 +5,7 @@ use super::response::{Event, Framing, events_len};
 use crate::node::threads::watches::Progress;
 use crate::node::watch_event::SharedEvent;
 use crate::service::gate::Refusal;
+use protocol::internal::sharing::Reservation;
 use replica::internal::watch::WatchSink;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -59,7 +60,7 @@ impl Sink {
     fn event(&self, event: &SharedEvent, with_previous: bool) -> Event {
         // The previous value may still be stored, but etcd would have compacted it, and Kubernetes
         // relies on that.
-        Event { shared: event.clone(), with_previous: with_previous && event.revision() > self.compacted }
+        Event { shared: event.clone(), with_previous: with_previous && event.revision() > self.compacted, memory: None }
     }
 
     async fn lock(&mut self) -> OwnedMutexGuard<Responder> {
@@ -113,7 +114,7 @@ impl WatchSink<SharedEvent> for Sink {
 
     fn preview(&mut self, events: &[SharedEvent], with_previous: bool) {
         let Some(first) = events.first() else { return };
-        let bytes = events_len(&self.reply(0, events.iter(), with_previous, true).events);
+        let bytes = events_len(&events.iter().map(|each| self.event(each, with_previous)).collect::<Vec<_>>());
         self.unsent.get_or_insert((first.revision(), 0)).1 += bytes;
     }
 
@@ -127,8 +128,13 @@ impl WatchSink<SharedEvent> for Sink {
         events: impl Iterator<Item = &'e SharedEvent> + Clone,
         with_previous: bool,
         is_part: bool,
+        memory: Reservation,
     ) -> Reply {
-        Reply { through, events: events.map(|each| self.event(each, with_previous)).collect(), is_part }
+        let mut events: Vec<_> = events.map(|each| self.event(each, with_previous)).collect();
+        if let Some(last) = events.last_mut() {
+            last.memory = Some(memory);
+        }
+        Reply { through, events, is_part }
     }
 
     async fn send(&mut self, reply: Reply) -> Result<(), Infallible> {

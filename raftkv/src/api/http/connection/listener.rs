@@ -1,9 +1,10 @@
 //! Accepts connections to the HTTPS port, and serves them.
 
 use super::authority::AuthorityFilter;
+use super::backlog::{ChargedSocket, UNSENT_BYTES_MAX};
 use super::coalescing::Coalescing;
 use super::pings::PacedPings;
-use super::read_ahead::{Budget, ReadAhead};
+use super::read_ahead::ReadAhead;
 use super::refusals::RefusalLog;
 use super::slow_readers::UnreadResponses;
 use crate::api::etcd::{has_request_stream, keep, may_stay_unread};
@@ -13,9 +14,8 @@ use crate::api::http::limits::{
 };
 use crate::api::subtasks::Subtasks;
 use crate::node::certificates::clients::ClientCertificates;
-use crate::service::sharing::accounts::Accounts;
+use crate::service::gate::Gate;
 use crate::service::sharing::connections::Connections;
-use crate::service::sharing::limits::CONNECTIONS_MAX;
 use axum::body::Body;
 use axum::http::Request;
 use axum::response::Response;
@@ -25,7 +25,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use replica::internal::shares::{Holder, Slot};
+use protocol::internal::sharing::{CONNECTIONS_MAX, Holder, Ledger, Reservation, Resource};
 use rustix::net::sockopt;
 use rustls::pki_types::CertificateDer;
 use std::convert::Infallible;
@@ -36,7 +36,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -51,9 +50,6 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 /// The unanswered TCP keep-alive probes after which a connection is closed.
 const KEEP_ALIVE_PROBES: u32 = 3;
-/// The kernel would buffer megabytes for a client that does not read, and cgroup v2 charges them to the node. This
-/// does not limit the bytes in flight, so a distant client keeps its rate.
-const UNSENT_BYTES_MAX: u32 = 64 << 10;
 // Otherwise idle connections would time out.
 const _: () = assert!(PING_INTERVAL.as_secs() < HEADER_TIMEOUT.as_secs());
 
@@ -76,7 +72,7 @@ pub(crate) struct ClientRules {
     /// Serves the clients of the native protocol that cannot use UDP.
     pub(crate) native: Option<Arc<TcpEntrance>>,
     /// Counts the connections of each caller.
-    pub(crate) accounts: Option<Arc<Accounts>>,
+    pub(crate) gate: Option<Arc<Gate>>,
 }
 
 /// Changes when the port closes, which then waits until all receivers are dropped.
@@ -87,7 +83,6 @@ type Ending = watch::Receiver<()>;
 struct Shared {
     tls: watch::Receiver<Arc<rustls::ServerConfig>>,
     rules: Arc<ClientRules>,
-    read_ahead: Budget,
     handler: Handler,
     limits: ConnectionLimits,
     connections: Arc<Connections>,
@@ -117,19 +112,17 @@ impl ApiListener {
         tls: watch::Receiver<Arc<rustls::ServerConfig>>,
         rules: ClientRules,
         handler: Handler,
-        connections: Arc<Connections>,
-        read_ahead: Arc<Semaphore>,
+        ledger: Arc<Ledger>,
     ) -> ApiListener {
-        let limit = connections.limit.pool.limit();
+        let limit = ledger.plan().limit(Resource::HttpsConnections);
+        let connections = Connections::new(ledger, Resource::HttpsConnections);
         if limit < CONNECTIONS_MAX {
             tracing::warn!(
                 "the limit on open files allows only {limit} connections to the HTTPS port; raise the limit (`ulimit -n`, LimitNOFILE)"
             );
         }
         let limits = ConnectionLimits::default();
-        let read_ahead = Budget(read_ahead);
-        let shared =
-            Shared { tls, rules: Arc::new(rules), read_ahead, handler, limits, connections, refusals: Arc::default() };
+        let shared = Shared { tls, rules: Arc::new(rules), handler, limits, connections, refusals: Arc::default() };
         ApiListener::start_with(listener, second, shared)
     }
 
@@ -170,7 +163,9 @@ async fn accept(
         };
         match accepted {
             Ok((stream, address)) => {
-                if let Ok(slot) = shared.connections.limit.take(&Holder::unidentified(address.ip())) {
+                let ledger = &shared.connections.ledger;
+                let handshakes = ledger.open(&Holder::unidentified(address.ip()));
+                if let Ok(slot) = ledger.admit(&handshakes, Resource::HttpsConnections) {
                     connections.spawn(serve(stream, address, slot, shared.clone(), ending.subscribe()));
                 }
             }
@@ -234,7 +229,7 @@ async fn first_bytes(stream: &TcpStream) -> io::Result<FirstBytes> {
 
 /// Performs the TLS handshake, if the client uses TLS.
 async fn establish(
-    stream: TcpStream,
+    stream: ChargedSocket,
     first: FirstBytes,
     address: SocketAddr,
     shared: &Shared,
@@ -290,7 +285,7 @@ async fn until<T>(deadline: Instant, work: impl Future<Output = io::Result<T>>) 
     timeout_at(deadline, work).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-async fn serve(stream: TcpStream, address: SocketAddr, mut slot: Slot, shared: Shared, ending: Ending) {
+async fn serve(stream: TcpStream, address: SocketAddr, mut slot: Reservation, shared: Shared, ending: Ending) {
     let deadline = Instant::now() + shared.limits.handshake;
     let first = match until(deadline, first_bytes(&stream)).await {
         Ok(first) => first,
@@ -298,23 +293,23 @@ async fn serve(stream: TcpStream, address: SocketAddr, mut slot: Slot, shared: S
     };
     if let Some(native) = shared.rules.native.clone().filter(|_| TcpEntrance::is_for(first[0])) {
         // An excess tunnel keeps the slot of its handshake. The client port learns its name, and decides.
-        let _is_within_share = slot.pass_to(&Holder::tunnel(address.ip()));
+        let _is_within_share = slot.pass_to(&shared.connections.ledger.open(&Holder::tunnel(address.ip())));
         // The tunnel has a task of its own, because it must outlive this port while the client port drains.
         drop(ending);
         let ended = tokio::spawn(native.serve(stream, address)).await;
         return tracing::debug!(?ended, "a tunnel to the client port has ended");
     }
+    let unread = UnreadResponses::default();
+    let stream = ChargedSocket::new(stream, unread.clone());
     let mut established = match until(deadline, establish(stream, first, address, &shared)).await {
         Ok(established) => established,
         Err(error) => return shared.refusals.log_handshake(address, &error),
     };
     let source = &established.client.link.source;
-    let holder = Holder::at(source.name().cloned(), address.ip());
-    let counted = shared.rules.accounts.as_ref().map_or(Ok(()), |accounts| accounts.connect(source));
+    let counted = shared.rules.gate.as_ref().map_or(Ok(()), |gate| gate.connect(source));
     let (activity, mut slot) = (Activity::default(), Some(slot));
-    let admitted = counted.map_err(|refused| refused.to_string());
     let admitted =
-        admitted.and_then(|()| shared.connections.admit(holder, &activity, &mut slot).map_err(|it| it.to_string()));
+        counted.and_then(|()| shared.connections.admit(source, &activity, &mut slot).map_err(|it| it.to_string()));
     let _admitted = match admitted {
         Ok(admitted) => Some(admitted),
         // A gRPC client turns to another node if the connection fails, but not if its calls fail. A client
@@ -325,17 +320,24 @@ async fn serve(stream: TcpStream, address: SocketAddr, mut slot: Slot, shared: S
             None
         }
     };
-    serve_http(established, shared, &activity, ending).await;
+    serve_http(established, unread, shared, &activity, ending).await;
 }
 
-async fn serve_http(established: Established, shared: Shared, activity: &Activity, mut ending: Ending) {
+async fn serve_http(
+    established: Established,
+    unread: UnreadResponses,
+    shared: Shared,
+    activity: &Activity,
+    mut ending: Ending,
+) {
     let Established { stream, is_http2, client, revoked } = established;
-    let Shared { handler, limits, read_ahead: budget, .. } = shared;
+    let Shared { handler, rules, limits, connections, .. } = shared;
     let is_excess = client.excess.is_some();
     let client = Arc::new(client);
-    let unread = UnreadResponses::default();
-    let counted = is_http2.then(|| unread.clone());
-    let (read_ahead, reading_ahead) = ReadAhead::new(budget);
+    let account = connections.ledger.account(Some(&client.link.source)).clone();
+    unread.charge_to(account.clone());
+    let responses = unread.clone();
+    let (read_ahead, reading_ahead) = ReadAhead::new(account.clone());
     let stream: Box<dyn Socket> = if is_http2 {
         Box::new(read_ahead.throttle(Coalescing::new(AuthorityFilter::new(PacedPings::new(stream)))))
     } else {
@@ -349,11 +351,18 @@ async fn serve_http(established: Established, shared: Shared, activity: &Activit
             request.extensions_mut().insert(watches.clone());
         }
         let is_stream = is_http2 && has_request_stream(request.uri().path());
-        let counted = counted.clone().filter(|_| !may_stay_unread(request.uri().path()));
+        let has_events = is_watch(request.uri().path());
+        if has_events {
+            responses.note_watch();
+        }
+        let may_stay_unread = may_stay_unread(request.uri().path());
+        let counted = (is_http2 && (has_events || !may_stay_unread)).then(|| responses.clone());
         let request = request.map(Body::new).map(|body| if is_stream { read_ahead.of(body) } else { body });
         let (in_progress, answer) = (requests.begin(), handler(client.clone(), request));
         async move {
-            let count = |body: Body| if let Some(counted) = counted { counted.count(body) } else { body };
+            let count = |body: Body| {
+                if let Some(counted) = counted { counted.count(body, may_stay_unread, has_events) } else { body }
+            };
             Ok::<_, Infallible>(answer.await.map(|body| count(body).map_err(keep(in_progress))))
         }
     });
@@ -385,10 +394,19 @@ async fn serve_http(established: Established, shared: Shared, activity: &Activit
                 tracing::debug!(error, "a connection to the HTTPS port ended with an error");
             }
         }
+        () = unread.blocking_watches(&account) => {
+            let reason = "it has stopped reading while watches wait for memory, so its connection was closed";
+            rules.gate.iter().for_each(|gate| gate.note_limit(&account, reason));
+        }
         () = unread.for_longer_than(limits.write), if is_http2 => {
             tracing::debug!("a client stopped reading a response, so its connection to the HTTPS port was closed");
         }
     }
+}
+
+/// Whether this is the path of a watch over gRPC, the JSON gateway or the HTTP API.
+fn is_watch(path: &str) -> bool {
+    matches!(path, "/etcdserverpb.Watch/Watch" | "/v3/watch" | "/v3beta/watch" | "/v1/watch")
 }
 
 /// Configures hyper for a known HTTP version. If hyper detected the version from the first bytes,
@@ -417,6 +435,7 @@ mod tests {
     use axum::routing::get;
     use hyper::client::conn::http2;
     use hyper_util::rt::TokioExecutor;
+    use protocol::internal::sharing::Plan;
     use rustls::pki_types::ServerName;
     use std::fs;
     use std::future::pending;
@@ -448,12 +467,7 @@ mod tests {
         }
 
         async fn open_for(connections: usize, router: Router, limits: ConnectionLimits) -> Port {
-            let connections = crate::service::sharing::limits::SharedLimit::new(
-                "connections",
-                "connections",
-                connections,
-                Arc::new(crate::service::sharing::pressure::Pressure::new(None)),
-            );
+            let plan = Plan::of(1 << 30).with_limit(Resource::HttpsConnections, connections);
             let cluster = ClusterId::new("test").unwrap();
             let authority = Authority::create(cluster.clone()).unwrap();
             let validity = Validity::lasting(LEAF_VALIDITY);
@@ -470,14 +484,13 @@ mod tests {
             let address = listener.local_addr().unwrap();
             let handler = Arc::new(move |connection, request| crate::api::http::route(&router, connection, request));
             let rules =
-                Arc::new(ClientRules { plaintext: false, cluster, certificates: None, native: None, accounts: None });
+                Arc::new(ClientRules { plaintext: false, cluster, certificates: None, native: None, gate: None });
             let shared = Shared {
                 tls,
                 rules,
-                read_ahead: Budget(Arc::new(Semaphore::new(64 << 20))),
                 handler,
                 limits,
-                connections: Connections::new(connections.into()),
+                connections: Connections::new(Ledger::new(plan, ()).into(), Resource::HttpsConnections),
                 refusals: Arc::default(),
             };
             let client =

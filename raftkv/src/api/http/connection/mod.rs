@@ -1,6 +1,7 @@
 //! The connections of the HTTPS port: accepting them, and bounding the memory and time they use.
 
 pub(crate) mod authority;
+pub(crate) mod backlog;
 pub(crate) mod coalescing;
 pub(crate) mod listener;
 pub(crate) mod pings;

@@ -6,13 +6,14 @@
 //! from `h2` and joins them into larger chunks. It does so after every [`TURN_BYTES`] that it reads
 //! from the socket, because a separate task might not be scheduled in time.
 //!
-//! At most [`STREAM_BYTES_MAX`] are read ahead for one stream, and a [`Budget`] for all
+//! At most [`STREAM_BYTES_MAX`] are read ahead for one stream, and the ledger limits all
 //! streams. Beyond these limits, a stream is read only as fast as its call consumes the requests.
 
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt, poll_fn};
+use protocol::internal::sharing::{Account, Reservation, Resource};
 use std::convert::Infallible;
 use std::io;
 use std::pin::{Pin, pin};
@@ -30,13 +31,9 @@ const STREAM_BYTES_MAX: u32 = 8 << 20;
 /// The memory that a chunk takes in addition to its bytes.
 const CHUNK_OVERHEAD_BYTES: usize = 128;
 
-/// The memory for the requests that were read ahead, on all connections.
-#[derive(Clone)]
-pub(crate) struct Budget(pub(crate) Arc<Semaphore>);
-
 /// Reads the request streams of one connection.
 pub(crate) struct ReadAhead {
-    budget: Budget,
+    account: Account,
     readers: mpsc::UnboundedSender<BoxFuture<'static, ()>>,
     /// The bytes that may be read from the socket before the readers run again.
     allowance: Arc<AtomicUsize>,
@@ -45,16 +42,16 @@ pub(crate) struct ReadAhead {
 struct Chunk {
     bytes: Result<Bytes, axum::Error>,
     _of_stream: OwnedSemaphorePermit,
-    _of_total: Option<OwnedSemaphorePermit>,
+    _of_total: Option<Reservation>,
 }
 
 impl ReadAhead {
     /// The connection's task must poll the returned future before each poll of the connection.
-    pub(crate) fn new(budget: Budget) -> (ReadAhead, impl Future<Output = Infallible>) {
+    pub(crate) fn new(account: Account) -> (ReadAhead, impl Future<Output = Infallible>) {
         // The number of streams on a connection is limited.
         let (readers, mut added) = mpsc::unbounded_channel();
         let allowance = Arc::new(AtomicUsize::new(TURN_BYTES));
-        let read_ahead = ReadAhead { budget, readers, allowance: allowance.clone() };
+        let read_ahead = ReadAhead { account, readers, allowance: allowance.clone() };
         let mut running = FuturesUnordered::new();
         let run = std::future::poll_fn(move |context| {
             while let Poll::Ready(Some(reader)) = added.poll_recv(context) {
@@ -75,10 +72,10 @@ impl ReadAhead {
     /// Returns a body with the same bytes, which are read as soon as they arrive.
     pub(crate) fn of(&self, body: Body) -> Body {
         let (chunks, mut received) = mpsc::unbounded_channel();
-        let budget = self.budget.clone();
+        let account = self.account.clone();
         let reader = async move {
             tokio::select! {
-                () = read(body, &chunks, budget) => {}
+                () = read(body, &chunks, account) => {}
                 () = chunks.closed() => {}
             }
         };
@@ -88,7 +85,7 @@ impl ReadAhead {
     }
 }
 
-async fn read(body: Body, chunks: &mpsc::UnboundedSender<Chunk>, total: Budget) {
+async fn read(body: Body, chunks: &mpsc::UnboundedSender<Chunk>, account: Account) {
     const NEVER_CLOSED: &str = "the semaphore is never closed";
     let own = Arc::new(Semaphore::new(STREAM_BYTES_MAX as usize));
     let mut frames = body.into_data_stream().fuse();
@@ -108,7 +105,7 @@ async fn read(body: Body, chunks: &mpsc::UnboundedSender<Chunk>, total: Budget) 
         for bytes in [Ok(joined.freeze())].into_iter().chain(failure.map(Err)) {
             let of_total = tokio::select! {
                 biased;
-                permit = total.0.clone().acquire_many_owned(cost) => Some(permit.expect(NEVER_CLOSED)),
+                memory = account.take(Resource::ReadAhead, cost as usize) => Some(memory),
                 // A stream without a backlog always gets one chunk, whatever other clients do.
                 _ = own.acquire_many(STREAM_BYTES_MAX) => None,
             };

@@ -4,17 +4,21 @@
 //! blocked connection. Over HTTP/2, a client can stop reading one response while it reads others
 //! (RFC 9113 §5.2). HTTP/2 responses are therefore sent in small parts, and each part is tracked
 //! until it has been sent to the client.
+//!
+//! A client may leave a watch unread for any time, unless other watches wait for the memory that it holds.
 
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 use parking_lot::{Mutex, MutexGuard};
+use protocol::internal::sharing::{Account, Reservation, Resource, STALL_TIME_MAX};
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// The maximum size of a part, which is the payload of one HTTP/2 frame.
 const PART_BYTES_MAX: usize = 16 << 10;
@@ -27,8 +31,37 @@ pub(crate) struct UnreadResponses(Arc<Mutex<Responses>>);
 struct Responses {
     /// The number of responses so far.
     count: u64,
-    /// The responses that have unsent parts, by sequence number.
-    waiting: BTreeMap<u64, Waiting>,
+    /// The responses that have unsent parts.
+    waiting: BTreeMap<ResponseId, Waiting>,
+    /// It is known after the handshake.
+    account: Option<Account>,
+    has_watched: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ResponseId {
+    number: u64,
+    may_stay_unread: bool,
+    has_events: bool,
+}
+
+/// The socket counts as one more response. The listener's write timeout limits its time.
+const SOCKET: ResponseId = ResponseId { number: 0, may_stay_unread: true, has_events: true };
+
+/// Bytes that the socket cannot send yet.
+pub(super) struct Backlog {
+    part: Part,
+    memory: Option<Reservation>,
+}
+
+impl Backlog {
+    pub(super) fn resize(&mut self, bytes: usize) {
+        self.memory.iter_mut().for_each(|memory| memory.resize(bytes));
+    }
+
+    pub(super) fn note_progress(&mut self) {
+        self.part = Part::new(Bytes::new(), SOCKET, self.part.unread.clone());
+    }
 }
 
 struct Waiting {
@@ -39,17 +72,22 @@ struct Waiting {
 
 impl UnreadResponses {
     /// Starts tracking a response.
-    pub(crate) fn count(&self, body: Body) -> Body {
+    pub(crate) fn count(&self, body: Body, may_stay_unread: bool, has_events: bool) -> Body {
         let mut responses = self.lock();
         responses.count += 1;
-        Body::new(InParts { body, rest: Bytes::new(), number: responses.count, unread: self.clone() })
+        Body::new(InParts {
+            body,
+            rest: Bytes::new(),
+            id: ResponseId { number: responses.count, may_stay_unread, has_events },
+            unread: self.clone(),
+        })
     }
 
     /// Waits until the client has read nothing of some response for this long.
     pub(crate) async fn for_longer_than(&self, time_max: Duration) {
         loop {
             let now = Instant::now();
-            let due = self.oldest().unwrap_or(now) + time_max;
+            let due = self.oldest(|id| !id.may_stay_unread).unwrap_or(now) + time_max;
             if due <= now {
                 return;
             }
@@ -57,8 +95,46 @@ impl UnreadResponses {
         }
     }
 
-    fn oldest(&self) -> Option<Instant> {
-        self.lock().waiting.values().map(|waiting| waiting.since).min()
+    pub(super) fn charge_to(&self, account: Account) {
+        self.lock().account = Some(account);
+    }
+
+    /// Records that the connection carries events.
+    pub(super) fn note_watch(&self) {
+        self.lock().has_watched = true;
+    }
+
+    /// Charges a backlog to the resource that fills it, so that nothing more is produced beyond that limit.
+    pub(super) fn backlog(&self) -> Backlog {
+        let part = Part::new(Bytes::new(), SOCKET, self.clone());
+        let responses = self.lock();
+        let resource = if responses.has_watched { Resource::Events } else { Resource::Responses };
+        Backlog { part, memory: responses.account.as_ref().map(|account| account.charge(resource, 0)) }
+    }
+
+    /// Waits until the client has stopped reading, and watches wait for memory. The connection's task must poll this
+    /// after each poll of the connection.
+    pub(super) async fn blocking_watches(&self, account: &Account) {
+        let mut was_contended = false;
+        loop {
+            // Only the connection's own task adds parts, so an idle connection needs neither a waker nor a timer.
+            let oldest = poll_fn(|_| {
+                let has_watched = self.lock().has_watched;
+                has_watched.then(|| self.oldest(|id| id.has_events)).flatten().map_or(Poll::Pending, Poll::Ready)
+            });
+            let is_stalled = oldest.await.elapsed() >= STALL_TIME_MAX;
+            // A large event for many watchers makes some of them wait for a moment, so one sample is not enough.
+            let is_contended = account.is_contended(Resource::Events);
+            if is_stalled && is_contended && was_contended {
+                return;
+            }
+            was_contended = is_contended;
+            sleep(STALL_TIME_MAX / 4).await;
+        }
+    }
+
+    fn oldest(&self, counts: impl Fn(&ResponseId) -> bool) -> Option<Instant> {
+        self.lock().waiting.iter().filter(|(id, _)| counts(id)).map(|(_, waiting)| waiting.since).min()
     }
 
     fn lock(&self) -> MutexGuard<'_, Responses> {
@@ -70,7 +146,7 @@ struct InParts {
     body: Body,
     /// The rest of the newest piece of `body`.
     rest: Bytes,
-    number: u64,
+    id: ResponseId,
     unread: UnreadResponses,
 }
 
@@ -92,7 +168,7 @@ impl HttpBody for InParts {
         }
         let length = self.rest.len().min(PART_BYTES_MAX);
         let bytes = self.rest.split_to(length);
-        Poll::Ready(Some(Ok(Frame::data(Bytes::from_owner(Part::new(bytes, self.number, self.unread.clone()))))))
+        Poll::Ready(Some(Ok(Frame::data(Bytes::from_owner(Part::new(bytes, self.id, self.unread.clone()))))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -108,12 +184,12 @@ impl HttpBody for InParts {
 /// A part of a response that has not been sent yet.
 struct Part {
     bytes: Bytes,
-    response: u64,
+    response: ResponseId,
     unread: UnreadResponses,
 }
 
 impl Part {
-    fn new(bytes: Bytes, response: u64, unread: UnreadResponses) -> Part {
+    fn new(bytes: Bytes, response: ResponseId, unread: UnreadResponses) -> Part {
         let since = Instant::now();
         unread.lock().waiting.entry(response).or_insert(Waiting { parts: 0, since }).parts += 1;
         Part { bytes, response, unread }
@@ -144,19 +220,19 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_takes_a_part_now_and_then_is_not_slow() {
         let unread = UnreadResponses::default();
-        let mut body = unread.count(vec![7; PART_BYTES_MAX + 1].into());
-        assert_eq!((body.size_hint().exact(), unread.oldest()), (Some(PART_BYTES_MAX as u64 + 1), None));
+        let mut body = unread.count(vec![7; PART_BYTES_MAX + 1].into(), false, false);
+        assert_eq!((body.size_hint().exact(), unread.oldest(|_| true)), (Some(PART_BYTES_MAX as u64 + 1), None));
         let mut next = async || {
-            let frame = std::future::poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
+            let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
             (frame.unwrap().unwrap().into_data().unwrap(), body.is_end_stream())
         };
         let (first, second) = (next().await, next().await);
         assert_eq!((first.0.len(), first.1, second.0.len(), second.1), (PART_BYTES_MAX, false, 1, true));
         let before = Instant::now();
-        assert!(unread.oldest().unwrap() <= before);
+        assert!(unread.oldest(|_| true).unwrap() <= before);
         drop(first);
-        assert!(unread.oldest().unwrap() >= before);
+        assert!(unread.oldest(|_| true).unwrap() >= before);
         drop(second);
-        assert_eq!(unread.oldest(), None);
+        assert_eq!(unread.oldest(|_| true), None);
     }
 }

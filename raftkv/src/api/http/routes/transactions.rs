@@ -13,13 +13,13 @@ use axum::response::{IntoResponse, Response};
 use protocol::internal::formats::{
     NOTHING_TO_DO, count_json_parts, outcome_json, outcome_of, parse_operation, parse_transaction,
 };
+use protocol::internal::sharing::Reservation;
 use protocol::kv::{Transaction, TransactionOutcome};
 use raft::{LogIndex, LogRange, Role};
 use serde_json::Value;
 use std::sync::Arc;
 use storage::wal::LogError;
 use transport::Request;
-use transport::internal::Reservation;
 use transport::proto::client as wire;
 
 /// Executes a transaction, and forwards it to the leader if necessary.

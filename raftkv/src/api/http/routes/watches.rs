@@ -20,6 +20,7 @@ use axum::http::{HeaderMap, HeaderName, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use protocol::internal::sharing::{Reservation, keeping};
 use protocol::kv::Level;
 use protocol::kv::Watch;
 use replica::internal::watch::WatchSink;
@@ -133,8 +134,11 @@ impl WatchSink<SharedEvent> for Events {
         events: impl Iterator<Item = &'e SharedEvent> + Clone,
         with_previous: bool,
         is_part: bool,
+        mut memory: Reservation,
     ) -> Bytes {
-        text((!is_part).then_some(through), events, with_previous)
+        let text = text((!is_part).then_some(through), events, with_previous);
+        memory.resize(text.len());
+        keeping(text, memory)
     }
 
     async fn send(&mut self, text: Bytes) -> Result<(), ClientDisconnected> {

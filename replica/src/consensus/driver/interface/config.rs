@@ -43,6 +43,8 @@ pub struct DriverSizes {
     pub window_bytes_min: u64,
     /// The upper bound of the window. With one more write, it must be below the core's limit on uncommitted entries.
     pub window_bytes_max: u64,
+    /// The most bytes of writes that wait for the window.
+    pub queue_bytes_max: u64,
     /// An apply job that takes longer counts as stalled: see `writes/early_renewals.rs`.
     pub stall_time: Duration,
     /// The most processes that may forward commands in one term. None can be forgotten, because a
@@ -74,6 +76,7 @@ impl Default for DriverSizes {
             expired_keys_max: 10_000,
             window_bytes_min: 256 << 10,
             window_bytes_max: 17 << 20,
+            queue_bytes_max: 128 << 20,
             stall_time: Duration::from_millis(100),
             senders_max: 4096,
             declined_max: 4096,

@@ -6,14 +6,13 @@
 //! turn has come. The writes of one connection stay in order.
 
 mod estimates;
-mod fair_queue;
 #[cfg(test)]
 mod tests;
 mod window;
 
 use estimates::{Correction, Estimates};
-use fair_queue::{FairQueue, QUANTUM};
 use protocol::internal::CallerKey;
+use protocol::internal::sharing::{FairQueue, QUANTUM};
 use raft::Instant;
 use std::ops::AddAssign;
 use std::time::Duration;
@@ -23,8 +22,8 @@ use window::{Progress, Window};
 const COMMAND_WORK: u64 = 256;
 /// The queue is full when it holds the work of this time, which is less than half of a client's default timeout.
 const QUEUE_TIME: Duration = Duration::from_secs(2);
-/// The bounds of that work. The lower one accepts a burst on a slow cluster, and the upper one limits the memory.
-const QUEUE_WORK: (u64, u64) = (4 << 20, 64 << 20);
+/// The least that the queue holds, so that a slow cluster accepts a burst.
+const QUEUE_WORK_MIN: u64 = 4 << 20;
 
 /// What the scheduler has to know about a write.
 #[derive(Debug, Clone, Copy)]
@@ -92,6 +91,8 @@ struct Waiting<T> {
 
 pub(crate) struct Scheduler<T> {
     queue: FairQueue<Waiting<T>>,
+    /// A write stays in the queue when its client leaves, so the queue needs its own bound on memory.
+    queue_max: u64,
     window: Window,
     estimates: Estimates,
     in_log: Cost,
@@ -100,11 +101,12 @@ pub(crate) struct Scheduler<T> {
 }
 
 impl<T> Scheduler<T> {
-    /// Takes the bounds of the window.
-    pub(crate) fn new(window_min: u64, window_max: u64) -> Scheduler<T> {
+    /// Takes the bounds of the window and of the queue.
+    pub(crate) fn new(window_min: u64, window_max: u64, queue_max: u64) -> Scheduler<T> {
         let window = Window::new(window_min, window_max);
         Scheduler {
-            queue: FairQueue::new(),
+            queue: FairQueue::default(),
+            queue_max,
             window,
             estimates: Estimates::default(),
             in_log: Cost::default(),
@@ -123,7 +125,7 @@ impl<T> Scheduler<T> {
         if queued == 0 && self.in_log.passed + weight <= QUANTUM.min(size) {
             return Offered::Admitted(self.admit(now, demand, write, Cost { passed: weight, ..Cost::default() }));
         }
-        if self.queue.weight() >= if queued > share { limit } else { 2 * QUEUE_WORK.1 } {
+        if self.queue.weight() >= if queued > share { limit } else { self.queue_max } {
             return Offered::Refused(write);
         }
         // Estimates may still change, so they refuse nobody.
@@ -186,12 +188,12 @@ impl<T> Scheduler<T> {
 
     fn remove_older_than(&mut self, served: u64) -> Vec<T> {
         let mut removed = Vec::new();
-        self.queue.remove_while(&|waiting| waiting.served < served, &mut removed);
+        self.queue.remove_while(&[], &mut |waiting| waiting.served < served, &mut removed);
         removed.into_iter().map(|waiting| waiting.write).collect()
     }
 
     fn queue_limit(&self) -> u64 {
-        self.window.work_in(QUEUE_TIME).clamp(QUEUE_WORK.0, QUEUE_WORK.1)
+        self.window.work_in(QUEUE_TIME).max(QUEUE_WORK_MIN).min(self.queue_max / 2)
     }
 
     fn admit(&mut self, now: Instant, demand: Demand, write: T, mut cost: Cost) -> Admitted<T> {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 const SEEDS: u64 = 24;
 const WINDOW: (u64, u64) = (256 << 10, 17 << 20);
+const QUEUE_MAX: u64 = 128 << 20;
 /// The results leave out this many microseconds at the start, and cover the second number.
 const TIMES: (u64, u64) = (4_000_000, 12_000_000);
 const TICK: u64 = 500_000;
@@ -94,7 +95,7 @@ impl Cluster {
         let mut run = Run {
             cluster: self,
             callers,
-            scheduler: Scheduler::new(WINDOW.0, WINDOW.1),
+            scheduler: Scheduler::new(WINDOW.0, WINDOW.1, QUEUE_MAX),
             events: BTreeMap::new(),
             sequence: 0,
             now: 0,
@@ -325,7 +326,7 @@ fn a_crowd_of_large_writes_waits_with_bounded_memory_and_for_a_bounded_time() {
 
 #[test]
 fn a_light_load_does_not_make_the_cluster_look_slow() {
-    let (mut scheduler, mut now) = (Scheduler::new(WINDOW.0, WINDOW.1), Instant::ORIGIN);
+    let (mut scheduler, mut now) = (Scheduler::new(WINDOW.0, WINDOW.1, QUEUE_MAX), Instant::ORIGIN);
     let demand = |bytes| Demand { caller: CallerKey([1, 2, 3]), bytes, kind: None };
     for _ in 0..100 {
         let Offered::Admitted(Admitted { cost, .. }) = scheduler.offer(now, demand(100), ()) else {

@@ -6,35 +6,37 @@
 //!
 //! Invariants: the items of one connection stay in order. Only members with items or with debts take memory.
 
-use protocol::internal::CallerKey;
+use super::source::CallerKey;
 use std::collections::{BTreeMap, VecDeque};
 
 /// It holds a batch of small writes, and takes a few milliseconds on a slow link.
-pub(super) const QUANTUM: u64 = 64 << 10;
+pub const QUANTUM: u64 = 64 << 10;
 
 /// The whole queue, or one of its groups. A connection has items, and every other group has members.
-pub(super) struct FairQueue<T> {
+pub struct FairQueue<T> {
     items: VecDeque<(u64, T)>,
     members: BTreeMap<u32, FairQueue<T>>,
     /// The members, beginning with the one whose turn it is.
     turns: VecDeque<u32>,
-    /// The sum of the weights with which the items were added.
     weight: u64,
     /// How much this group has used of its turn.
     used: u64,
 }
 
-impl<T> FairQueue<T> {
-    pub(super) const fn new() -> FairQueue<T> {
+impl<T> Default for FairQueue<T> {
+    fn default() -> FairQueue<T> {
         FairQueue { items: VecDeque::new(), members: BTreeMap::new(), turns: VecDeque::new(), weight: 0, used: 0 }
     }
+}
 
-    pub(super) fn weight(&self) -> u64 {
+impl<T> FairQueue<T> {
+    /// The sum of the weights with which the items were added.
+    pub fn weight(&self) -> u64 {
         self.weight
     }
 
     /// Returns the weight of a connection's items, and its equal share of `total`.
-    pub(super) fn standing(&self, CallerKey(path): CallerKey, total: u64) -> (u64, u64) {
+    pub fn standing(&self, CallerKey(path): CallerKey, total: u64) -> (u64, u64) {
         let (mut group, mut share) = (self, total);
         for key in path {
             let member = group.members.get(&key);
@@ -46,13 +48,13 @@ impl<T> FairQueue<T> {
     }
 
     /// Adds an item, whose weight must not be zero.
-    pub(super) fn push(&mut self, CallerKey(path): CallerKey, weight: u64, item: T) {
+    pub fn push(&mut self, CallerKey(path): CallerKey, weight: u64, item: T) {
         let mut group = self;
         for key in path {
             group.weight += weight;
             group = group.members.entry(key).or_insert_with(|| {
                 group.turns.push_back(key);
-                FairQueue::new()
+                FairQueue::default()
             });
         }
         group.weight += weight;
@@ -60,23 +62,27 @@ impl<T> FairQueue<T> {
     }
 
     /// Removes the item whose turn it is. `charge` returns what it costs now, together with the result.
-    pub(super) fn pop<R>(&mut self, charge: impl FnOnce(T) -> (u64, R)) -> Option<R> {
+    pub fn pop<R>(&mut self, charge: impl FnOnce(T) -> (u64, R)) -> Option<R> {
         let (_, result) = (self.weight > 0).then(|| self.serve(charge))?;
         // Debts count only while somebody waits.
         if self.weight == 0 {
-            *self = FairQueue::new();
+            *self = FairQueue::default();
         }
         Some(result)
     }
 
-    /// Moves the oldest items of each connection to `removed`, as long as they meet a condition.
-    pub(super) fn remove_while(&mut self, condition: &impl Fn(&T) -> bool, removed: &mut Vec<T>) {
-        while let Some((_, item)) = self.items.pop_front_if(|(_, item)| condition(item)) {
+    /// Moves the oldest items of each connection in a group to `removed`, as long as they meet a condition.
+    pub fn remove_while(&mut self, group: &[u32], condition: &mut impl FnMut(&T) -> bool, removed: &mut Vec<T>) {
+        while let Some((weight, item)) = self.items.pop_front_if(|(_, item)| condition(item)) {
+            self.weight -= weight;
             removed.push(item);
         }
-        self.members.values_mut().for_each(|member| member.remove_while(condition, removed));
-        self.weight =
-            self.items.iter().map(|(weight, _)| weight).chain(self.members.values().map(|it| &it.weight)).sum();
+        let (keys, rest) = group.split_first().map_or((0..=u32::MAX, group), |(key, rest)| (*key..=*key, rest));
+        for (_, member) in self.members.range_mut(keys) {
+            self.weight -= member.weight;
+            member.remove_while(rest, condition, removed);
+            self.weight += member.weight;
+        }
     }
 
     /// Returns the weight with which the item was added and its charge, and the result of `charge`.

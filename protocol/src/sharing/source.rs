@@ -1,5 +1,6 @@
 //! The identity by which a node tells its callers apart, even if they share a user or have none.
 
+use super::{Account, Holder};
 use std::any::Any;
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -12,7 +13,8 @@ pub struct Source {
     name: Option<Arc<str>>,
     address: Option<SocketAddr>,
     key: CallerKey,
-    /// A node attaches the account and the certificate.
+    pub(super) account: OnceLock<Account>,
+    /// A node attaches the reservation that counts the connection, and the certificate.
     attachments: [OnceLock<Box<dyn Any + Send + Sync>>; 2],
 }
 
@@ -44,7 +46,8 @@ impl Source {
         let of_name = extend(&mut hasher, &name);
         let of_address = extend(&mut hasher, &address.map(|address| address.ip()));
         let of_connection = extend(&mut hasher, &address.map(|address| address.port()));
-        Source { name, address, key: CallerKey([of_name, of_address, of_connection]), attachments: Default::default() }
+        let key = CallerKey([of_name, of_address, of_connection]);
+        Source { name, address, key, account: OnceLock::new(), attachments: Default::default() }
     }
 
     /// Returns the name of the user, or the name in the certificate.
@@ -81,12 +84,7 @@ impl Source {
 
 impl fmt::Display for Source {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.name {
-            // A certificate from another CA may have any characters in its name.
-            Some(name) => write!(formatter, "\"{}\"", name.escape_debug())?,
-            None => formatter.write_str("a client without a name")?,
-        }
-        self.address.map_or(Ok(()), |address| write!(formatter, " at {address}"))
+        Holder::of(self).fmt(formatter)
     }
 }
 
