@@ -1,8 +1,9 @@
 //! A follower forwards encoded commands, and finds their outcomes in its own log.
 
 use crate::world::World;
+use protocol::internal::Source;
 use raft::{Body, LogIndex, LogPosition, Message, NodeId};
-use raftkv_replica::internal::driver::{FileSettings, Input, WriteOutcome, WriteRefusal, WriteRequest};
+use raftkv_replica::internal::driver::{DriverSizes, FileSettings, Input, WriteOutcome, WriteRefusal, WriteRequest};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 use storage::internal::{BatchDecoder, Command, EncodedCommand, Put};
@@ -18,9 +19,13 @@ fn cluster() -> (World, usize, usize) {
 }
 
 fn submit(world: &mut World, node: usize, command: &Command<'_>) -> Outcome {
+    submit_as(world, node, None, command)
+}
+
+fn submit_as(world: &mut World, node: usize, source: Option<Source>, command: &Command<'_>) -> Outcome {
     let (answer, outcome) = channel();
     let waiter = Box::new(move |result| answer.send(result).unwrap());
-    let request = WriteRequest { command: EncodedCommand::of(command, None), source: None, waiter };
+    let request = WriteRequest { command: EncodedCommand::of(command, None), source: source.map(Into::into), waiter };
     world.nodes[node].driver.handle(world.now, Input::ForwardableWrite(request));
     outcome
 }
@@ -203,4 +208,29 @@ fn nothing_is_forwarded_in_an_older_format() {
     let outcome = put(&mut world, (leader + 1) % 3, "a");
     assert_eq!(world.take_replica_messages((leader + 1) % 3), []);
     assert_eq!(refusal(&outcome), not_leader(leader));
+}
+
+#[test]
+fn callers_take_turns_at_a_link_with_a_backlog_and_a_flood_is_rejected() {
+    let (mut world, _, follower) = cluster();
+    let sizes = DriverSizes { entry_bytes_max: 100_000, queue_bytes_max: 2_000_000, ..DriverSizes::default() };
+    world.adjust(follower, |driver| driver.with_sizes(sizes));
+    let mut send = |name: &str, bytes: usize| {
+        let source = Some(Source::new(Some(name.into()), None));
+        let outcome =
+            submit_as(&mut world, follower, source, &Command::Put(Put::new(name.as_bytes(), &vec![7; bytes])));
+        world.nodes[follower].driver.flush(world.now);
+        outcome
+    };
+    let flood: Vec<_> = (0..20).map(|_| send("flood", 100_000)).collect();
+    let _light = send("light", 1);
+    assert_eq!(refusal(&flood[19]), WriteRefusal::Overloaded);
+    for _ in 0..4 {
+        relay(&mut world, follower);
+        world.now = world.now + Duration::from_millis(5);
+    }
+    assert!(keys(&world, follower).starts_with("fflf"), "{}", keys(&world, follower));
+    assert!(flood[9].try_recv().is_err());
+    world.pass(Duration::from_secs(3));
+    assert_eq!(refusal(&flood[9]), WriteRefusal::Overloaded, "the link has stood still");
 }

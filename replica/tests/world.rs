@@ -109,6 +109,10 @@ impl Host for SharedHost {
         true
     }
 
+    fn unsent_bytes(&self, _to: NodeId) -> usize {
+        self.0.borrow().to_replicas.iter().map(|(_, message)| prost::Message::encoded_len(message)).sum()
+    }
+
     fn answer_renewals(&mut self, renewals: EarlyRenewals) {
         self.0.borrow_mut().renewals.push(renewals);
     }

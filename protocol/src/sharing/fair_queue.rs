@@ -47,6 +47,13 @@ impl<T> FairQueue<T> {
         (group.weight, share)
     }
 
+    /// Whether the queue is too full for this caller. Above `limit`, it takes
+    /// only the callers that have no more than an equal share.
+    pub fn rejects(&self, caller: CallerKey, limit: u64, weight_max: u64) -> bool {
+        let (queued, share) = self.standing(caller, limit);
+        self.weight >= if queued > share { limit } else { weight_max }
+    }
+
     /// Adds an item, whose weight must not be zero.
     pub fn push(&mut self, CallerKey(path): CallerKey, weight: u64, item: T) {
         let mut group = self;
@@ -82,6 +89,9 @@ impl<T> FairQueue<T> {
             self.weight -= member.weight;
             member.remove_while(rest, condition, removed);
             self.weight += member.weight;
+        }
+        if self.weight == 0 {
+            *self = FairQueue { used: self.used, ..FairQueue::default() };
         }
     }
 

@@ -128,6 +128,10 @@ impl Host for ThreadHost {
         self.links.send_to_replica(to, message).is_ok()
     }
 
+    fn unsent_bytes(&self, to: NodeId) -> usize {
+        self.links.unsent_bytes(to)
+    }
+
     fn awaited(&mut self, follower: NodeId, index: LogIndex) {
         self.commit_notifications.awaited(follower, index);
     }

@@ -108,6 +108,12 @@ pub trait PeerTransport: Send + Sync {
         Err(SendError::NotConnected { to })
     }
 
+    /// The bytes of forwarded writes and entries that wait for the link to a peer.
+    #[doc(hidden)]
+    fn unsent_bytes(&self, _to: NodeId) -> usize {
+        0
+    }
+
     /// Replaces the member list; links are opened and closed accordingly. Never blocks.
     fn set_peers(&self, peers: PeerSet);
 
@@ -528,6 +534,10 @@ impl PeerTransport for PeerLinks {
 
     fn send_to_replica(&self, to: NodeId, message: ReplicaMessage) -> Result<(), SendError> {
         self.push(to, Queued::Replica(message))
+    }
+
+    fn unsent_bytes(&self, to: NodeId) -> usize {
+        self.roster.link(to).map_or(0, |link| link.unsent_bytes())
     }
 
     fn set_peers(&self, peers: PeerSet) {

@@ -183,6 +183,10 @@ impl Outgoing {
         *self.announced.lock() = address.filter(|address| *address != self.address).map(str::to_owned);
     }
 
+    pub(crate) fn unsent_bytes(&self) -> usize {
+        self.bulk.lock().bytes
+    }
+
     pub(crate) fn is_open(&self) -> bool {
         self.open.load(Ordering::Acquire)
     }

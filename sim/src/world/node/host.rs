@@ -171,6 +171,11 @@ impl Host for SimHost {
         self.0.wall_clock_ms.get()
     }
 
+    /// Each link has a backlog for a tenth of the time.
+    fn unsent_bytes(&self, _to: NodeId) -> usize {
+        if self.0.wall_clock_ms.get() % 200 < 20 { usize::MAX } else { 0 }
+    }
+
     fn send_to_replica(&mut self, to: NodeId, message: ReplicaMessage) -> bool {
         let is_connected = !self.0.is_disconnected.get();
         if is_connected {

@@ -65,6 +65,10 @@ pub trait Host {
     /// Sends a message that reaches the peer's driver as [`Input::Replica`], unless it is lost. Returns
     /// false if it was certainly not sent.
     fn send_to_replica(&mut self, to: NodeId, message: ReplicaMessage) -> bool;
+    /// The bytes of forwarded writes and entries that wait for the link to a peer.
+    fn unsent_bytes(&self, _to: NodeId) -> usize {
+        0
+    }
     /// Reports that a client of this follower waits until the follower knows that `index` is committed.
     fn awaited(&mut self, _follower: NodeId, _index: LogIndex) {}
     /// Calls [`EarlyRenewals::answer`] on a thread that may wait for the disk.

@@ -16,7 +16,7 @@ use std::time::Duration;
 const UNKNOWN: u64 = 256 << 10;
 /// An estimate rises at once, but falls at most by this factor, because cheap and expensive commands may alternate.
 const DECAY: u64 = 4;
-/// An estimate that is not used for this time is forgotten.
+/// An estimate that is not used for this time is forgotten, because its connection has probably been closed.
 const KEPT_FOR: Duration = Duration::from_secs(30);
 
 /// The estimates of each group for each kind of work, and when they were last used.

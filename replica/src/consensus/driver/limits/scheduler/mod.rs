@@ -18,10 +18,10 @@ use std::ops::AddAssign;
 use std::time::Duration;
 use window::{Progress, Window};
 
-/// The work of any command in addition to its bytes.
-const COMMAND_WORK: u64 = 256;
+/// The work of any command in addition to its bytes: its rows in the state, its waiter and its response.
+pub(crate) const COMMAND_WORK: u64 = 256;
 /// The queue is full when it holds the work of this time, which is less than half of a client's default timeout.
-const QUEUE_TIME: Duration = Duration::from_secs(2);
+pub(crate) const QUEUE_TIME: Duration = Duration::from_secs(2);
 /// The least that the queue holds, so that a slow cluster accepts a burst.
 const QUEUE_WORK_MIN: u64 = 4 << 20;
 
@@ -120,12 +120,12 @@ impl<T> Scheduler<T> {
             return Offered::Admitted(self.admit(now, demand, write, Cost { in_window: weight, ..Cost::default() }));
         }
         let limit = self.queue_limit();
-        let (queued, share) = self.queue.standing(demand.caller, limit);
+        let (queued, _) = self.queue.standing(demand.caller, limit);
         // As in FQ-CoDel, a caller without a backlog goes first. The bound keeps a crowd of them from starving others.
         if queued == 0 && self.in_log.passed + weight <= QUANTUM.min(size) {
             return Offered::Admitted(self.admit(now, demand, write, Cost { passed: weight, ..Cost::default() }));
         }
-        if self.queue.weight() >= if queued > share { limit } else { self.queue_max } {
+        if self.queue.rejects(demand.caller, limit, self.queue_max) {
             return Offered::Refused(write);
         }
         // Estimates may still change, so they refuse nobody.

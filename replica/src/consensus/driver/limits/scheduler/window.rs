@@ -11,7 +11,7 @@ use std::time::Duration;
 const EXTRA_TIME: Duration = Duration::from_millis(20);
 /// The rate until one is measured. It is that of a modest disk.
 const RATE_ASSUMED: u64 = 8 << 20;
-/// The highest rate of this period replaces the rate of the period before.
+/// The highest rate of this period replaces the rate of the period before. It spans several slow commits.
 const RATE_PERIOD: Duration = Duration::from_secs(1);
 /// A queue in the log affects the round trips of the probes for this long.
 const PROBE_MEMORY: Duration = Duration::from_secs(6);

@@ -1,5 +1,6 @@
 //! The follower's side: sends commands, and decides when it stops waiting for them.
 
+use super::held::HeldWrites;
 use super::pending::{Pending, PendingWrites};
 use crate::consensus::driver::limits::batching::BatchTimer;
 use crate::consensus::driver::{Driver, Host, ORPHAN_TIMEOUT, WriteRefusal, WriteRequest};
@@ -21,6 +22,7 @@ const RENEWAL_AGE_MAX: Duration = Duration::from_millis(400);
 pub(in crate::consensus::driver) struct Outgoing {
     /// The writes that are collected for the next batch.
     unsent: Vec<WriteRequest>,
+    held: HeldWrites,
     timer: BatchTimer,
     batch: BatchEncoder,
     /// The keys of the callers of the commands in the batch.
@@ -38,6 +40,7 @@ impl Outgoing {
     pub(in crate::consensus::driver) fn new(process: u64) -> Outgoing {
         Outgoing {
             unsent: Vec::new(),
+            held: HeldWrites::default(),
             timer: BatchTimer::default(),
             batch: BatchEncoder::new(),
             callers: Vec::new(),
@@ -50,7 +53,7 @@ impl Outgoing {
 
     /// Returns when the collected writes must be sent, if there are any.
     pub(in crate::consensus::driver) fn due(&self) -> Option<Instant> {
-        self.timer.due(false)
+        self.timer.due(false).into_iter().chain(self.held.due).min()
     }
 
     /// Returns the writes that an apply job must look for, if there are any.
@@ -79,6 +82,7 @@ impl Outgoing {
     }
 
     pub(in crate::consensus::driver) fn close(&mut self) {
+        self.held.release(Instant::ORIGIN, usize::MAX, &mut self.unsent);
         self.unsent.drain(..).for_each(|request| (request.waiter)(Err(WriteRefusal::Stopping)));
         self.forget_all();
     }
@@ -90,6 +94,9 @@ impl<H: Host> Driver<H> {
         let is_renewal_at_risk = request.command.is_renewal() && !self.is_current(now, RENEWAL_AGE_MAX);
         if self.node.status().role == Role::Leader || request.command.session().is_some() || is_renewal_at_risk {
             return self.on_write(now, request);
+        }
+        if self.outgoing.held.due.is_some() && !request.command.is_renewal() {
+            return self.outgoing.held.hold(now, request, self.sizes.queue_bytes_max);
         }
         self.outgoing.timer.add(now, &request.command, self.sizes.batch_wait_max);
         self.outgoing.unsent.push(request);
@@ -104,8 +111,11 @@ impl<H: Host> Driver<H> {
             return;
         }
         self.outgoing.timer.on_sent(now);
-        let unsent = std::mem::take(&mut self.outgoing.unsent);
-        let Some((leader, term)) = self.forwarding_target(now) else {
+        let mut unsent = std::mem::take(&mut self.outgoing.unsent);
+        let target = self.forwarding_target(now);
+        let room = |(leader, _)| self.sizes.entry_bytes_max.saturating_sub(self.host.unsent_bytes(leader));
+        self.outgoing.held.release(now, target.map_or(usize::MAX, room), &mut unsent);
+        let Some((leader, term)) = target else {
             return unsent.into_iter().for_each(|request| self.on_write(now, request));
         };
         self.outgoing.has_renewals |= unsent.iter().any(|request| request.command.is_renewal());
@@ -192,6 +202,7 @@ impl<H: Host> Driver<H> {
         if self.stall_begins().is_some_and(|begins| begins <= now) {
             self.outgoing.stalled_at = Some(now);
         }
+        self.outgoing.held.refuse_overdue(now);
         // Every write that follows a large delete waits for it too.
         let was_stalled = self.outgoing.stalled_at.is_some_and(|at| now.since(at) <= ORPHAN_TIMEOUT);
         self.outgoing.give_up(|pending| {

@@ -23,6 +23,7 @@
 //! (`gate/forwarding.rs`), and learns the reason then.
 
 mod follower;
+mod held;
 mod leader;
 mod pending;
 
