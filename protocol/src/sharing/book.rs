@@ -79,7 +79,7 @@ impl Book {
         let is_over_plan = if resource.kind() == Kind::Lasting {
             self.bytes(|kind| kind == Kind::Lasting) >= self.plan.lasting_bytes()
         } else {
-            sum >= 2 * self.plan.lasting_bytes()
+            sum >= self.plan.sum_bytes()
         };
         if !is_over_plan && !self.machine.is_short_of_memory() {
             return self.plan.limit(resource);

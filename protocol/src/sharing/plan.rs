@@ -5,7 +5,7 @@ use std::time::Duration;
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
 
-/// The limit on the connections to each of the two ports for clients.
+/// The limit on the connections to each of the two ports for clients. Each takes a descriptor or a timer.
 pub const CONNECTIONS_MAX: usize = 4096;
 /// The memory that one password hash takes.
 pub const PASSWORD_HASH_BYTES: usize = 46 * MIB;
@@ -62,6 +62,7 @@ macro_rules! resources {
     };
 }
 
+// Each kind of bytes gets a sixteenth of the memory, so that all of them fit into the sum.
 // A lasting slot has the size that it needs while it is idle. A scan or a turn has the most that it can hold.
 resources! { memory;
     NativeConnections Lasting "native_connections" "native connections"               40 * KIB, CONNECTIONS_MAX;
@@ -149,10 +150,16 @@ impl Plan {
         self.limit(resource) + self.reserve(resource, self.limit(resource))
     }
 
-    /// The memory for all lasting slots. As much again remains for requests, and the other half for the caches.
+    /// The memory for all lasting slots. It leaves requests a third of the sum.
     #[must_use]
     pub fn lasting_bytes(&self) -> usize {
         self.memory / 4
+    }
+
+    /// The memory for everything that is summed. The reserves add up to half as much again, the caches of the state and
+    /// the log take a quarter of the memory, and the allocator needs the rest.
+    pub(super) fn sum_bytes(&self) -> usize {
+        self.memory / 8 * 3
     }
 
     pub(super) fn reserve(&self, resource: Resource, limit: usize) -> usize {

@@ -26,12 +26,6 @@ pub struct CallerKey(pub [u32; CallerKey::LEVELS]);
 impl CallerKey {
     /// The number of groups.
     pub const LEVELS: usize = 3;
-
-    /// Returns the narrowest group.
-    #[must_use]
-    pub fn connection(self) -> u32 {
-        self.0[CallerKey::LEVELS - 1]
-    }
 }
 
 // Released types that hold a source have this trait, which the attachment would remove.

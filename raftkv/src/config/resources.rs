@@ -50,8 +50,7 @@ pub(crate) struct GivenSizes {
 
 /// How a node divides its memory, in bytes.
 ///
-/// The parts add up to less than three quarters of the total. The rest is for the program itself, for
-/// connections, for log entries and watch events in flight, and for the allocator.
+/// The ledger has the limits of connections, requests and responses, and lowers them to bound their sum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MemoryPlan {
     pub(crate) total: usize,
@@ -66,6 +65,8 @@ pub(crate) struct MemoryPlan {
     pub(crate) window: usize,
     /// The size of the recent events that all watches share.
     pub(crate) watch_events: usize,
+    /// The most bytes of applied entries that are kept for followers.
+    pub(crate) log_cache: usize,
     /// The most bytes of writes that wait for the log.
     pub(crate) write_queue: usize,
     /// The memory from which the limits of the ledger follow.
@@ -111,6 +112,7 @@ impl MemoryPlan {
             in_flight: usual / 16,
             window: (usual / 32).min(WINDOW_BYTES_MAX),
             watch_events: (usual / 32).min(16 << 20),
+            log_cache: usual / 32,
             write_queue: (usual / 8).min(128 << 20),
             shared: usual,
         }

@@ -111,7 +111,8 @@ pub(super) fn start(
     let (Recovered { log, state, opened_state, shared, restored, peers, .. }, server, clock) =
         (recovered, handles.node(), handles.clock);
     let on_disk = RestoredDisk { applied: restored.applied, log_bytes: log.bytes(), facts: state.facts() };
-    let node = Node::new(config.raft(), restored, clock.now(), rand::random());
+    let cache_bytes_max = config.raft().cache_bytes_max.min(server.memory.log_cache);
+    let node = Node::new(raft::Config { cache_bytes_max, ..config.raft() }, restored, clock.now(), rand::random());
     let driver = Driver::new(node, host, driver_config(config, handles.first_timestamp), on_disk, clock.now())
         .with_sizes(DriverSizes {
             window_bytes_max: server.memory.window as u64,

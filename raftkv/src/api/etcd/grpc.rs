@@ -140,8 +140,8 @@ pub(crate) fn has_request_stream(path: &str) -> bool {
 }
 
 /// Whether a client may stop reading the responses of the method at this path for any time, as it
-/// may in etcd. These streams have no end, so programs read them at their own pace. Unlike other
-/// responses, they do not use the memory budget that all clients share.
+/// may in etcd. These streams have no end, so programs read them at their own pace. A watch
+/// loses that right while others wait for its memory (`slow_readers.rs`).
 pub(crate) fn may_stay_unread(path: &str) -> bool {
     has_request_stream(path) || path == "/v3electionpb.Election/Observe"
 }

@@ -38,8 +38,6 @@ pub(crate) trait ScanSink: Send + Sized + 'static {
     fn refuse(self, refusal: Refusal) -> impl Future<Output = ()> + Send;
 }
 
-/// A scan that has read this much continues on the threads for long computations.
-const FOREGROUND_BYTES_MAX: usize = 4 << 20;
 /// How often a client is told that its scan is still running, when there is nothing to send.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// Pieces are read together until they have this size, because each read waits for a thread twice.
@@ -109,8 +107,7 @@ async fn send_pieces(ticket: &Ticket, request: wire::ScanRequest, sink: &mut imp
     let reader = budget.into_iter().fold(node.shared.reader(), |reader, budget| reader.with_budget(budget));
     let keys = request.range.clone().unwrap_or_default();
     let range = keys.clone();
-    let mut sent_bytes = 0;
-    let mut reading = read(sent_bytes, move || ScanReplies::of_sender(&reader, &sender, &range, &request));
+    let mut reading = read(move || ScanReplies::of_sender(&reader, &sender, &range, &request));
     loop {
         // A count, a sort, or a filter that matches nothing may take a long time, so the client
         // gets an empty reply at regular intervals.
@@ -128,8 +125,11 @@ async fn send_pieces(ticket: &Ticket, request: wire::ScanRequest, sink: &mut imp
             Ok(Err(QueryError::Refused(refused))) => return Err(refused.into()),
         };
         count(bytes);
-        sent_bytes += bytes;
-        reading = read(sent_bytes, || Ok(scan));
+        // A long scan may have been admitted before memory became short.
+        if !node.pressure.has_free(READ_BYTES) && pieces.last().is_some_and(|piece| !piece.last) {
+            return Err(short_of_memory().into());
+        }
+        reading = read(|| Ok(scan));
         for piece in pieces {
             ticket.admitted.check(Some(&keys))?;
             if let Err(closed) = sink.send(piece).await {
@@ -146,10 +146,7 @@ fn cancelled(closed: impl Display) -> Result<(), Refusal> {
 }
 
 /// Reads the next pieces of a scan.
-fn read(
-    sent_bytes: usize,
-    scan: impl FnOnce() -> Result<ScanReplies, QueryError> + Send + 'static,
-) -> JoinHandle<Read> {
+fn read(scan: impl FnOnce() -> Result<ScanReplies, QueryError> + Send + 'static) -> JoinHandle<Read> {
     let read = || {
         let mut scan = scan()?;
         let (mut pieces, mut bytes) = (Vec::new(), 0);
@@ -161,5 +158,6 @@ fn read(
         }
         Ok((!pieces.is_empty()).then_some((scan, pieces, bytes)))
     };
-    if sent_bytes < FOREGROUND_BYTES_MAX { tokio::task::spawn_blocking(read) } else { background::spawn(read) }
+    // Each thread keeps memory in its allocator, so scans must not get one each.
+    background::spawn(read)
 }

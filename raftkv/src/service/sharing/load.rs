@@ -18,10 +18,11 @@ use tokio::time::sleep;
 use transport::proto::client as wire;
 use transport::{Request, Response};
 
+/// With this time, the counts are the rates per second.
 const MEASURED_TIME: Duration = Duration::from_secs(1);
-/// When this many prefixes are counted, the less busy half of them is forgotten.
+/// When this many prefixes are counted, the less busy half of them is forgotten, which bounds their memory.
 const PREFIXES_MAX: usize = 4096;
-/// A prefix consists of at most this many folders and bytes.
+/// A prefix consists of at most this many folders and bytes, which name a kind of object in Kubernetes.
 const PREFIX_FOLDERS_MAX: usize = 2;
 const PREFIX_BYTES_MAX: usize = 128;
 /// A caller that is refused usually tries again at once, so only some refusals are logged.

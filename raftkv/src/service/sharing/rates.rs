@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
-/// A user that has been idle may send the requests of this time at once.
+/// A user that has been idle may send the requests of this time at once, because the quota is per second.
 const BURST_TIME: Duration = Duration::from_secs(1);
 /// How long a request may wait for the rate of its user. It bounds the wait of clients without a deadline.
 const RATE_WAIT_MAX: Duration = Duration::from_secs(30);

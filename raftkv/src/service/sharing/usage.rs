@@ -7,7 +7,7 @@ use protocol::internal::settings::Setting;
 use protocol::internal::sharing::{Holder, Kind, Ledger, Resource, largest_holder};
 use storage::internal::{LEASES_MAX, Owner, Owners, QuotaKind as StoredKind};
 
-/// The verdict warns when this percentage of a limit is in use.
+/// The verdict warns when this percentage of a limit is in use, which leaves time to find a leak.
 const WARNING_PERCENT: u64 = 80;
 
 /// How much of a shared limit is in use.
