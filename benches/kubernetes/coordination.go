@@ -35,6 +35,16 @@ func (l *load) keepAlive(ctx context.Context) (result, error) {
 
 // mutex passes one lock from contender to contender.
 func (l *load) mutex(ctx context.Context) (result, error) {
+	return l.lockAndUnlock(ctx, contenders, 1)
+}
+
+// separateLocks gives each of many workers a mutex of its own.
+func (l *load) separateLocks(ctx context.Context) (result, error) {
+	const workers = 100
+	return l.lockAndUnlock(ctx, workers, workers)
+}
+
+func (l *load) lockAndUnlock(ctx context.Context, contenders, locks int) (result, error) {
 	idle := make(chan *concurrency.Mutex, contenders)
 	for contender := range contenders {
 		session, err := concurrency.NewSession(l.clients[contender%len(l.clients)], concurrency.WithTTL(leaseSeconds))
@@ -42,7 +52,7 @@ func (l *load) mutex(ctx context.Context) (result, error) {
 			return result{}, err
 		}
 		defer session.Close()
-		idle <- concurrency.NewMutex(session, "/lock")
+		idle <- concurrency.NewMutex(session, fmt.Sprint("/lock", contender%locks))
 	}
 	return l.measure(ctx, contenders, asFastAsPossible, func(ctx context.Context, _ *clientv3.Client, _ int) error {
 		mutex := <-idle

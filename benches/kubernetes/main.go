@@ -84,7 +84,8 @@ func run() error {
 	phases := map[string]func(context.Context) (result, error){
 		"create": l.create, "update": l.update, "paced": l.updateOnSchedule, "get": l.get, "list": l.list,
 		"leases": l.renewLeases, "mix": l.mix, "fan-out": l.fanOut,
-		"keep-alive": l.keepAlive, "mutex": l.mutex, "queue": l.queue, "latency": l.latency,
+		"keep-alive": l.keepAlive, "separate-locks": l.separateLocks,
+		"mutex": l.mutex, "queue": l.queue, "latency": l.latency,
 	}
 	names := strings.Join(slices.Sorted(maps.Keys(phases)), ", ")
 	if *endpoints == "" || (flag.NArg() == 0) == (*role == "") || *objects < 1 || *leases < 1 || l.nodes < 1 {

@@ -148,6 +148,7 @@ fn both_stores_serve_the_go_client_and_a_distant_client() {
         "| CPU per change to 5,000",
         "| lease keep-alives/s |",
         "| handovers of a mutex/s |",
+        "| separate locks/s |",
         "| rounds of a queue/s |",
         "| one put from the CLI",
         "| p50 of gets at the leader, ms |",

@@ -59,7 +59,7 @@ pub(crate) enum Scenario {
     FanOut,
     /// Lease keep-alives of 64 clients
     KeepAlive,
-    /// One mutex of etcd's Go client, with 16 contenders
+    /// One mutex of etcd's Go client, with 16 contenders, and then 100 separate mutexes
     Mutex,
     /// A queue with 16 clients, each of which puts a key, gets the first key, and deletes its key
     Queue,

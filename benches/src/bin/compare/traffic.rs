@@ -45,7 +45,7 @@ impl Traffic {
             Traffic::Leases => (1_000_000, vec![create, ("leases", Some(arguments.lease_seconds))]),
             Traffic::FanOut => (1, vec![("fan-out", short)]),
             Traffic::KeepAlive => (1, vec![("keep-alive", short)]),
-            Traffic::Mutex => (1, vec![("mutex", short)]),
+            Traffic::Mutex => (1, vec![("mutex", short), ("separate-locks", short)]),
             Traffic::Queue => (1, vec![("queue", Some(arguments.queue_seconds)), ("queue", short)]),
         };
         let traced: &[Traced] =
@@ -107,7 +107,10 @@ impl Traffic {
                 score(0, "lease keep-alives/s", AtLeast(1.0), rate),
                 score(0, "CPU per lease keep-alive, µs", AtMost(0.6), cpu_us),
             ],
-            Traffic::Mutex => vec![score(0, "handovers of a mutex/s", AtLeast(2.0), rate)],
+            Traffic::Mutex => vec![
+                score(0, "handovers of a mutex/s", AtLeast(2.0), rate),
+                score(1, "separate locks/s", AtLeast(1.0), rate),
+            ],
             Traffic::Queue => vec![
                 score(1, "rounds of a queue/s", AtLeast(1.5), rate),
                 score(1, "p99 of a round of the queue, ms", AtMost(0.7), p99_ms),

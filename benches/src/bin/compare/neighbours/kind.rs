@@ -41,6 +41,12 @@ pub(crate) enum Neighbour {
     LargeGets,
     /// Lists 25 MB twelve times at once from the leader in transactions
     TransactionLists,
+    /// Runs 300 writers of 16 kB, each on its own connection
+    WriterConnections,
+    /// Runs 50 writers of 100 kB that abandon each put after 20 ms
+    AbandonedWrites,
+    /// Resumes 400 watches on the leader at an old revision of a key of 1 MB, and does not read them
+    WatchesBehind,
     /// Leaks watches and connections, and then runs the three kinds of lists and the writers of 16 kB together
     Combined,
 }
@@ -55,9 +61,13 @@ impl Neighbour {
     pub(super) fn unit(self) -> &'static str {
         match self {
             Neighbour::Connections => "connections",
-            Neighbour::Writers16k | Neighbour::Writers8m | Neighbour::SmallWrites => "puts",
+            Neighbour::Writers16k
+            | Neighbour::Writers8m
+            | Neighbour::SmallWrites
+            | Neighbour::WriterConnections
+            | Neighbour::AbandonedWrites => "puts",
             Neighbour::LargeDelete | Neighbour::StalledWatches => "deleted keys",
-            Neighbour::WatchLeak => "watches",
+            Neighbour::WatchLeak | Neighbour::WatchesBehind => "watches",
             Neighbour::LeaseLeak => "leases",
             Neighbour::JsonLists | Neighbour::UnpagedLists | Neighbour::TransactionLists => "lists",
             Neighbour::Renewals => "renewals",
