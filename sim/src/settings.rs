@@ -181,7 +181,7 @@ impl Settings {
                 backlog_tolerated: Duration::from_millis(*random.pick(&[2, 200])),
                 expired_max: *random.pick(&[1, 1_000]),
                 expired_keys_max: *random.pick(&[1, 10_000]),
-                window_bytes_min: *random.pick(&[1, 256 << 10]),
+                window_bytes_min: *random.pick(&[1, 32 << 10]),
                 window_bytes_max: *random.pick(&[300, 2_000, 17 << 20]),
                 queue_bytes_max: 128 << 20,
                 stall_time: Duration::from_micros(*random.pick(&[20, 500, 100_000])),

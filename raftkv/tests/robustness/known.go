@@ -19,10 +19,7 @@ type knownFailure struct {
 }
 
 // knownFailures is the only list of exceptions. The fix of a bug removes its entry.
-var knownFailures = []knownFailure{
-	{issue: 81, name: "a member falls behind while writers saturate the leader's link", during: []string{"fleet of writers"},
-		rules: []rule{majorityStalls, wrongBlame, joinStalls}},
-}
+var knownFailures []knownFailure
 
 func (v violation) known() *knownFailure {
 	for _, known := range knownFailures {

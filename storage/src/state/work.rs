@@ -1,8 +1,8 @@
 //! Measures the work of applying commands, in bytes.
 //!
 //! For most commands the work is about proportional to their size. Other commands cause more work
-//! than their size suggests, because they return or rewrite values, or read ranges. Admission
-//! control must know how much work is waiting, so the actual work is counted here as it is done.
+//! than their size suggests, because they return or rewrite values, or read ranges. The write
+//! scheduler must know how much work is waiting, so the actual work is counted here as it is done.
 //! Bytes serve as a proxy for time. The count includes the values that were loaded, returned and
 //! rewritten. It also includes [`ROW_BYTES`] for each row that was read, even if the row was
 //! deleted. A long row counts as several rows ([`rows_of`]).

@@ -2,7 +2,8 @@
 //!
 //! CUBIC takes every lost or late packet for congestion. Unlike TCP on Linux, quinn does not undo its reaction
 //! when a late packet arrives after all. A minimum window keeps such a link usable. If the link really is too
-//! narrow for that window, the loss becomes heavy, and the minimum is suspended.
+//! narrow for that window, its round trips grow or its loss becomes heavy, and the minimum is suspended. Otherwise
+//! a connection that keeps its minimum would crowd out one that has lost it.
 //!
 //! A minimum window still limits a long link. For the messages between peers, light loss therefore counts as
 //! congestion only if the round trips show a queue, much as in TCP Veno.
@@ -45,6 +46,8 @@ struct BoundedCubic {
     traffic: Traffic,
     loss: Loss,
     queue: Queue,
+    /// Whether the average round trip shows a queue. Unlike single samples, it excludes the delay of acknowledgements.
+    is_queueing: bool,
 }
 
 /// Until when the path counts as free of a standing queue.
@@ -92,13 +95,15 @@ impl ControllerFactory for Traffic {
         cubic.initial_window(INITIAL_WINDOW_BYTES);
         // The first lost packet of a connection must not count as heavy loss.
         let loss = Loss { delivered_bytes: INITIAL_WINDOW_BYTES, lost_bytes: 0 };
-        Box::new(BoundedCubic { cubic: Arc::new(cubic).build(now, mtu), traffic: *self, loss, queue: Queue::default() })
+        let cubic = Arc::new(cubic).build(now, mtu);
+        Box::new(BoundedCubic { cubic, traffic: *self, loss, queue: Queue::default(), is_queueing: false })
     }
 }
 
 impl Controller for BoundedCubic {
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, is_app_limited: bool, round_trip: &RttEstimator) {
         self.loss.record(bytes, 0);
+        self.is_queueing = round_trip.get() > round_trip.min() + QUEUEING_MIN;
         self.queue.record(now, now.saturating_duration_since(sent), round_trip.min(), round_trip.get());
         self.cubic.on_ack(now, sent, bytes, is_app_limited, round_trip);
     }
@@ -117,7 +122,8 @@ impl Controller for BoundedCubic {
     }
 
     fn window(&self) -> u64 {
-        self.cubic.window().max(if self.loss.is_heavy() { 0 } else { self.traffic.window_bytes_min() })
+        let is_congested = self.is_queueing || self.loss.is_heavy();
+        self.cubic.window().max(if is_congested { 0 } else { self.traffic.window_bytes_min() })
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {

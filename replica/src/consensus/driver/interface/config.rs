@@ -39,7 +39,7 @@ pub struct DriverSizes {
     pub expired_max: u32,
     /// The most keys that such a command deletes, as for any delete. The first lease may have more.
     pub expired_keys_max: u32,
-    /// The lower bound of the window: see `limits/scheduler/window.rs`. It holds a burst of small writes.
+    /// The lower bound of the window: see `limits/scheduler/window.rs`. It must fit into the queue of a narrow link.
     pub window_bytes_min: u64,
     /// The upper bound of the window. With one more write, it must be below the core's limit on uncommitted entries.
     pub window_bytes_max: u64,
@@ -74,7 +74,7 @@ impl Default for DriverSizes {
             spare_cache_bytes: usize::MAX,
             expired_max: 1_000,
             expired_keys_max: 10_000,
-            window_bytes_min: 256 << 10,
+            window_bytes_min: 32 << 10,
             window_bytes_max: 17 << 20,
             queue_bytes_max: 128 << 20,
             stall_time: Duration::from_millis(100),

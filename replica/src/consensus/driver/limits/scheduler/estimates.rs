@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// The estimate while the first command is in the log. It fills the smallest window.
+/// The estimate while the first command is in the log. It fills the window of a modest cluster.
 const UNKNOWN: u64 = 256 << 10;
 /// An estimate rises at once, but falls at most by this factor, because cheap and expensive commands may alternate.
 const DECAY: u64 = 4;

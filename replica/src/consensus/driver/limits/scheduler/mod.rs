@@ -121,8 +121,9 @@ impl<T> Scheduler<T> {
         }
         let limit = self.queue_limit();
         let (queued, _) = self.queue.standing(demand.caller, limit);
-        // As in FQ-CoDel, a caller without a backlog goes first. The bound keeps a crowd of them from starving others.
-        if queued == 0 && self.in_log.passed + weight <= QUANTUM.min(size) {
+        // As in FQ-CoDel, a caller without a backlog goes first. A crowd of them gets only a small part of the log, or it
+        // would starve the others. As in the ledger, each write leaves as much of that part free as it takes.
+        if queued == 0 && self.in_log.passed + 2 * weight <= QUANTUM.min(size / 4) {
             return Offered::Admitted(self.admit(now, demand, write, Cost { passed: weight, ..Cost::default() }));
         }
         if self.queue.rejects(demand.caller, limit, self.queue_max) {
@@ -153,7 +154,8 @@ impl<T> Scheduler<T> {
         self.cancel(cost);
         if let Some(start) = cost.start {
             // Such work does not cross the links, so it widens the window only if writes wait because of it.
-            self.window.finish(now, start, cost.known + if self.has_queued() { work } else { 0 });
+            let do_writes_wait = self.has_queued();
+            self.window.finish(now, start, cost.known + if do_writes_wait { work } else { 0 }, do_writes_wait);
         }
     }
 
@@ -169,6 +171,7 @@ impl<T> Scheduler<T> {
     pub(crate) fn tick(&mut self, now: Instant, commit_time: Option<Duration>) -> Vec<T> {
         commit_time.inspect(|time| self.window.follow_commit_time(now, *time));
         self.estimates.forget_unused(now);
+        // A write that has waited for two full queues has hardly any of its client's timeout left.
         self.remove_older_than(self.served.saturating_sub(2 * self.queue_limit()))
     }
 
@@ -192,6 +195,7 @@ impl<T> Scheduler<T> {
         removed.into_iter().map(|waiting| waiting.write).collect()
     }
 
+    /// Half of the queue's memory stays free for the callers that have no more than an equal share.
     fn queue_limit(&self) -> u64 {
         self.window.work_in(QUEUE_TIME).max(QUEUE_WORK_MIN).min(self.queue_max / 2)
     }

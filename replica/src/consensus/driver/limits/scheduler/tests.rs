@@ -7,7 +7,7 @@ use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, VecDeque};
 
 const SEEDS: u64 = 24;
-const WINDOW: (u64, u64) = (256 << 10, 17 << 20);
+const WINDOW: (u64, u64) = (32 << 10, 17 << 20);
 const QUEUE_MAX: u64 = 128 << 20;
 /// The results leave out this many microseconds at the start, and cover the second number.
 const TIMES: (u64, u64) = (4_000_000, 12_000_000);
@@ -86,9 +86,10 @@ impl Cluster {
         self.rate * TIMES.1 / 1_000_000
     }
 
-    /// The time for the widest window that this cluster should get.
+    /// The time for the widest window that this cluster should get. The smallest window can count as commit time.
     fn window_time(self) -> u64 {
-        (2 * self.commit + 20_000).max(self.time_for(2 * WINDOW.0)) * 2
+        let nominal = 2 * self.commit + 20_000;
+        nominal + nominal.max(2 * self.time_for(2 * WINDOW.0))
     }
 
     fn run(self, callers: &[Caller]) -> Vec<Outcome> {
@@ -269,6 +270,24 @@ fn a_light_caller_waits_for_the_window_and_one_large_write_and_costs_a_flood_not
     });
 }
 
+/// More would overflow the queue of the link, and the loss would leave one follower behind.
+#[test]
+fn a_narrow_link_gets_a_narrow_window() {
+    let cluster = Cluster { rate: 1_250_000, commit: 1_000, hiccup: 0 };
+    let flood = Caller { name: 1, bytes: 4_000, hidden: 0, load: Load::Connections(100) };
+    let wait = cluster.run(&[flood, Caller::light(0)])[1].latency(100);
+    assert!(wait < cluster.time_for(128 << 10), "{wait}");
+}
+
+#[test]
+fn a_small_write_passes_larger_ones_that_have_a_connection_each() {
+    let cluster = Cluster { rate: 30_000_000, commit: 1_000, hiccup: 0 };
+    for weight in [4 << 10, 16 << 10, 64 << 10] {
+        let flood = Caller { name: 0, bytes: weight - COMMAND_WORK, hidden: 0, load: Load::Connections(300) };
+        assert_eq!(cluster.run(&[flood, Caller::light(0)])[1].queued, 0, "{flood:?}");
+    }
+}
+
 #[test]
 fn a_fleet_of_small_writers_does_not_starve_a_larger_one() {
     let cluster = Cluster { rate: 1_250_000, commit: 1_000, hiccup: 0 };
@@ -276,7 +295,9 @@ fn a_fleet_of_small_writers_does_not_starve_a_larger_one() {
         (1..=300).map(|name| Caller { name, bytes: 4_000, hidden: 0, load: Load::Pipeline(1) }).collect();
     callers.push(Caller { name: 0, bytes: 200_000, hidden: 0, load: Load::Pipeline(1) });
     let outcomes = cluster.run(&callers);
-    assert!(outcomes.iter().all(|it| it.refused == 0 && it.latency(100) < 4_000_000));
+    for (position, it) in outcomes.iter().enumerate() {
+        assert!(it.refused == 0 && it.latency(100) < 4_000_000, "{position}: {it:?}");
+    }
 }
 
 #[test]
@@ -326,14 +347,16 @@ fn a_crowd_of_large_writes_waits_with_bounded_memory_and_for_a_bounded_time() {
 
 #[test]
 fn a_light_load_does_not_make_the_cluster_look_slow() {
-    let (mut scheduler, mut now) = (Scheduler::new(WINDOW.0, WINDOW.1, QUEUE_MAX), Instant::ORIGIN);
-    let demand = |bytes| Demand { caller: CallerKey([1, 2, 3]), bytes, kind: None };
-    for _ in 0..100 {
-        let Offered::Admitted(Admitted { cost, .. }) = scheduler.offer(now, demand(100), ()) else {
-            panic!("it waits")
-        };
-        now = now + Duration::from_millis(100);
-        scheduler.finish(now, cost, 0);
+    // Small writes may commit late, and larger ones commit in time. The log is never empty.
+    for (bytes, interval_ms) in [(100, 100), (20_000, 8)] {
+        let (mut scheduler, mut now) = (Scheduler::new(WINDOW.0, WINDOW.1, QUEUE_MAX), Instant::ORIGIN);
+        let (size, mut previous) = (scheduler.window.size(), None);
+        for _ in 0..500 {
+            let demand = Demand { caller: CallerKey([1, 2, 3]), bytes, kind: None };
+            let Offered::Admitted(Admitted { cost, .. }) = scheduler.offer(now, demand, ()) else { panic!("it waits") };
+            previous.replace(cost).into_iter().for_each(|cost| scheduler.finish(now, cost, 0));
+            now = now + Duration::from_millis(interval_ms);
+        }
+        assert_eq!(scheduler.window.size(), size, "{bytes}");
     }
-    assert!((0..12).all(|_| !matches!(scheduler.offer(now, demand(1 << 20), ()), Offered::Refused(()))));
 }
