@@ -114,7 +114,7 @@ impl Book {
     ) -> Option<Grant> {
         let row = self.row(resource);
         let limit = self.limit(resource);
-        // An amount of any size fits while half of the limit is free.
+        // An amount of any size fits while half of the limit is free, because a busy row is never empty.
         if has_turn && limit > 0 && held + amount.min(limit.div_ceil(2)) <= limit {
             return Some(Grant::Ordinary);
         }

@@ -13,7 +13,7 @@ pub const PASSWORD_HASH_BYTES: usize = 46 * MIB;
 /// retransmissions, and is less than the timeouts of the clients that wait.
 pub const STALL_TIME_MAX: Duration = Duration::from_secs(2);
 /// The size of a connection includes this much of each kind of bytes, so no flood blocks a small request or event.
-const ALLOWANCE_BYTES: usize = 4 * KIB;
+pub const ALLOWANCE_BYTES: usize = 4 * KIB;
 
 /// What the amounts of a resource are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,6 +85,7 @@ resources! { memory;
     Responses         Bytes   "responses"          "bytes of unread responses"        1,        memory / 16;
     Events            Bytes   "unread_events"      "bytes of unread watch events"     1,        memory / 16;
     WatchReads        Turns   "watch_reads"        "reads of older events"            16 * MIB, (memory / (128 * MIB)).clamp(1, 8);
+    ScanReads         Turns   "scan_reads"         "reads of scans that have begun"   0,        (memory / (64 * MIB)).max(1);
     ShortQueries      Turns   "short_queries"      "expensive reads that have begun"  32 * MIB, (memory / (256 * MIB)).clamp(1, 2);
     LongQueries       Turns   "long_queries"       "expensive reads that take long"   32 * MIB, (memory / (256 * MIB)).clamp(1, 2);
     LoginTurns        Turns   "login_turns"        "logins that are being checked"    0,        (memory / (512 * MIB)).clamp(1, 2);
@@ -170,7 +171,8 @@ impl Plan {
         }
     }
 
-    /// The limit never drops below this amount, so that a leak of one resource takes no other one away.
+    /// The limit never drops below this amount, so that a leak of one resource takes no other one away. The
+    /// floors of all rows together must fit into a third of the memory.
     pub(super) fn floor(&self, resource: Resource) -> usize {
         (self.memory / 128).checked_div(resource.unit_bytes()).unwrap_or(usize::MAX).max(1).min(self.limit(resource))
     }

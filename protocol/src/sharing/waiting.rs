@@ -65,6 +65,14 @@ impl Account {
         self.0.book.row(resource).has_waiters.load(Relaxed)
     }
 
+    /// Whether another connection waits for a resource.
+    #[must_use]
+    pub fn do_others_wait(&self, resource: Resource) -> bool {
+        let Waiters { queue, first, .. } = &*self.0.book.row(resource).waiters.lock();
+        first.as_ref().is_some_and(|it| it.account.0.key != self.0.key)
+            || queue.weight() > queue.standing(self.0.key, 0).0
+    }
+
     /// Whether this connection has requests in the queue for a resource.
     #[must_use]
     pub fn is_queued(&self, resource: Resource) -> bool {

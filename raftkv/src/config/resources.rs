@@ -65,9 +65,9 @@ pub(crate) struct MemoryPlan {
     pub(crate) window: usize,
     /// The size of the recent events that all watches share.
     pub(crate) watch_events: usize,
-    /// The most bytes of applied entries that are kept for followers.
+    /// The most bytes of applied entries that are kept for followers. A follower may be one window behind.
     pub(crate) log_cache: usize,
-    /// The most bytes of writes that wait for the log.
+    /// The most bytes of writes that wait for the log. It holds at least four windows.
     pub(crate) write_queue: usize,
     /// The memory from which the limits of the ledger follow.
     pub(crate) shared: usize,

@@ -34,8 +34,8 @@ const QUICK_ROWS: u64 = 2_000;
 /// How long a read waits for a free slot, or for memory. Most clients have given up by then.
 const SLOT_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Enough for a few hundred thousand keys, or for many deleted rows in a busy range.
-const FIRST_TIME_MAX: Duration = Duration::from_millis(100);
-/// The maximum duration of one read, which holds a turn and a snapshot of the state.
+pub(super) const FIRST_TIME_MAX: Duration = Duration::from_millis(100);
+/// The maximum duration of one read, which holds a turn and a snapshot of the state. It is enough for millions of keys.
 const TIME_MAX: Duration = Duration::from_secs(30);
 /// The number of rows between checks of the elapsed time, of the free memory, and of whether the client still waits.
 /// A check costs more than a row.

@@ -8,8 +8,9 @@ use crate::service::gate::{Refusal, Ticket};
 use axum::body::{Body, HttpBody, to_bytes};
 use axum::http::StatusCode;
 use bytes::Bytes;
+use futures_util::stream::{self, StreamExt};
 use http_body_util::LengthLimitError;
-use protocol::internal::sharing::{Account, Reservation, Resource, keeping};
+use protocol::internal::sharing::{ALLOWANCE_BYTES, Account, Reservation, Resource, keeping};
 use replica::internal::service::SMALL_RESPONSE_BYTES_MAX;
 use std::error::Error;
 use std::time::Duration;
@@ -85,7 +86,9 @@ impl BodyReader<'_> {
         }
         let read = async {
             let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
-            let length = size.exact().and_then(|length| usize::try_from(length).ok());
+            let body = if size.exact().is_some() { body } else { measured_if_small(body).await };
+            let length = body.size_hint().exact().and_then(|length| usize::try_from(length).ok());
+            let length = length.map(|length| length.min(bytes_max));
             let bytes = length.unwrap_or(bytes_max.min(self.limit));
             let mut memory = self.account.take_for_request(bytes, bytes.min(BUFFERED_BYTES)).await?;
             let read = to_bytes(body, bytes_max).await.inspect(|bytes| memory.resize(bytes.len()));
@@ -107,11 +110,23 @@ impl BodyReader<'_> {
     }
 }
 
+/// Reads the beginning of a body of unknown length, so that a small one need not wait for the memory of the largest.
+async fn measured_if_small(body: Body) -> Body {
+    let (mut start, mut rest) = (Vec::new(), body.into_data_stream());
+    while let Some(part) = rest.next().await {
+        match part {
+            Ok(bytes) if start.len() + bytes.len() <= ALLOWANCE_BYTES => start.extend_from_slice(&bytes),
+            Ok(_) | Err(_) => return Body::from_stream(stream::iter([Ok(start.into()), part]).chain(rest)),
+        }
+    }
+    start.into()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use axum::response::IntoResponse;
-    use futures_util::{FutureExt, stream};
+    use futures_util::FutureExt;
     use protocol::internal::sharing::{Ledger, Plan};
     use std::convert::Infallible;
     use std::pin::pin;
@@ -150,6 +165,17 @@ mod tests {
         let body = Body::from_stream(stream::pending::<Result<Bytes, Infallible>>());
         assert_eq!(status(memory.read(body, "value", KIB, Duration::from_millis(10)).await), 408);
         assert_eq!(account.held(Resource::Requests), 0, "its room is free again");
+    }
+
+    #[tokio::test]
+    async fn a_small_body_of_unknown_length_needs_little_memory_and_a_large_one_stays_whole() {
+        let account = &account_with(1 << 20);
+        let memory = BodyReader { account, limit: 1 << 20 };
+        let parts = |count| stream::iter((0..count).map(|part| Ok::<_, Infallible>(vec![part; 1000])));
+        let read = |count| memory.read(Body::from_stream(parts(count)), "value", 1 << 20, BODY_TIMEOUT);
+        assert!(read(9).await.unwrap().0.into_iter().eq((0..9).flat_map(|part| [part; 1000])));
+        let _most = account.charge(Resource::Requests, 1000 << 10);
+        assert_eq!(read(2).now_or_never().unwrap().unwrap().0.len(), 2000);
     }
 
     #[tokio::test]

@@ -13,17 +13,17 @@
 use super::streaming::{StartedResponse, begin};
 use super::{Intent, Refusal, Ticket};
 use crate::service::executor::Executor;
-use crate::service::long_reads::{budget_of, quick_budget, short_of_memory};
-use crate::service::sharing::background;
+use crate::service::long_reads::{FIRST_TIME_MAX, budget_of, quick_budget, short_of_memory};
 use prost::Message;
-use protocol::internal::sharing::Resource;
+use protocol::internal::sharing::{Account, Resource};
 use replica::internal::requests::{QueryError, ReadLevel, ScanReplies, check_asked, is_sorted};
 use replica::internal::service::{SMALL_RESPONSE_BYTES_MAX, read_failed};
 use std::fmt::Display;
 use std::time::Duration;
 use storage::state::ReadError;
 use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinError, JoinHandle, spawn_blocking};
+use tokio::time::timeout;
 use transport::proto::client as wire;
 use wire::ErrorCode;
 
@@ -107,29 +107,31 @@ async fn send_pieces(ticket: &Ticket, request: wire::ScanRequest, sink: &mut imp
     let reader = budget.into_iter().fold(node.shared.reader(), |reader, budget| reader.with_budget(budget));
     let keys = request.range.clone().unwrap_or_default();
     let range = keys.clone();
-    let mut reading = read(move || ScanReplies::of_sender(&reader, &sender, &range, &request));
+    let mut reading =
+        read(ticket.account().clone(), move || ScanReplies::of_sender(&reader, &sender, &range, &request));
     loop {
         // A count, a sort, or a filter that matches nothing may take a long time, so the client
         // gets an empty reply at regular intervals.
-        let Ok(read_next) = tokio::time::timeout(KEEP_ALIVE_INTERVAL, &mut reading).await else {
+        let Ok(read_next) = timeout(KEEP_ALIVE_INTERVAL, &mut reading).await else {
             let Err(closed) = sink.send(wire::ScanReply::default()).await else { continue };
             // The thread stays busy until the read ends, so keep the scan's slot too.
             drop(reading.await);
             return cancelled(closed);
         };
-        let (scan, pieces, bytes) = match read_next.inspect_err(|error| tracing::error!(%error, "a scan failed")) {
-            Ok(Ok(Some(next))) => next,
-            Ok(Ok(None)) | Err(_) => return Ok(()),
-            Ok(Err(QueryError::Read(ReadError::GivenUp))) => return Err(short_of_memory().into()),
-            Ok(Err(QueryError::Read(cause))) => return Err(read_failed(&**service.host(), cause).into()),
-            Ok(Err(QueryError::Refused(refused))) => return Err(refused.into()),
-        };
+        let (scan, pieces, bytes) =
+            match read_next.flatten().inspect_err(|error| tracing::error!(%error, "a scan failed")) {
+                Ok(Ok(Some(next))) => next,
+                Ok(Ok(None)) | Err(_) => return Ok(()),
+                Ok(Err(QueryError::Read(ReadError::GivenUp))) => return Err(short_of_memory().into()),
+                Ok(Err(QueryError::Read(cause))) => return Err(read_failed(&**service.host(), cause).into()),
+                Ok(Err(QueryError::Refused(refused))) => return Err(refused.into()),
+            };
         count(bytes);
         // A long scan may have been admitted before memory became short.
         if !node.pressure.has_free(READ_BYTES) && pieces.last().is_some_and(|piece| !piece.last) {
             return Err(short_of_memory().into());
         }
-        reading = read(|| Ok(scan));
+        reading = read(ticket.account().clone(), || Ok(scan));
         for piece in pieces {
             ticket.admitted.check(Some(&keys))?;
             if let Err(closed) = sink.send(piece).await {
@@ -146,7 +148,10 @@ fn cancelled(closed: impl Display) -> Result<(), Refusal> {
 }
 
 /// Reads the next pieces of a scan.
-fn read(scan: impl FnOnce() -> Result<ScanReplies, QueryError> + Send + 'static) -> JoinHandle<Read> {
+fn read(
+    account: Account,
+    scan: impl FnOnce() -> Result<ScanReplies, QueryError> + Send + 'static,
+) -> JoinHandle<Result<Read, JoinError>> {
     let read = || {
         let mut scan = scan()?;
         let (mut pieces, mut bytes) = (Vec::new(), 0);
@@ -158,6 +163,15 @@ fn read(scan: impl FnOnce() -> Result<ScanReplies, QueryError> + Send + 'static)
         }
         Ok((!pieces.is_empty()).then_some((scan, pieces, bytes)))
     };
-    // Each thread keeps memory in its allocator, so scans must not get one each.
-    background::spawn(read)
+    // Each thread keeps memory in its allocator, so scans take turns. A count or a filter cannot be interrupted, so a
+    // long read keeps its thread and gives up its turn.
+    tokio::spawn(async move {
+        let turn = account.take(Resource::ScanReads, 1).await;
+        let mut reading = spawn_blocking(read);
+        if let Ok(read) = timeout(FIRST_TIME_MAX, &mut reading).await {
+            return read;
+        }
+        drop(turn);
+        reading.await
+    })
 }

@@ -5,7 +5,7 @@
 //! (RFC 9113 §5.2). HTTP/2 responses are therefore sent in small parts, and each part is tracked
 //! until it has been sent to the client.
 //!
-//! A client may leave a watch unread for any time, unless other watches wait for the memory that it holds.
+//! A client may leave a watch unread for any time, unless other streams wait for the memory that it holds.
 
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
@@ -35,7 +35,10 @@ struct Responses {
     waiting: BTreeMap<ResponseId, Waiting>,
     /// It is known after the handshake.
     account: Option<Account>,
-    has_watched: bool,
+    /// The number of watch streams so far.
+    watches: u64,
+    /// When the client last read a part of any of them.
+    events_read_at: Option<Instant>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -101,14 +104,14 @@ impl UnreadResponses {
 
     /// Records that the connection carries events.
     pub(super) fn note_watch(&self) {
-        self.lock().has_watched = true;
+        self.lock().watches += 1;
     }
 
     /// Charges a backlog to the resource that fills it, so that nothing more is produced beyond that limit.
     pub(super) fn backlog(&self) -> Backlog {
         let part = Part::new(Bytes::new(), SOCKET, self.clone());
         let responses = self.lock();
-        let resource = if responses.has_watched { Resource::Events } else { Resource::Responses };
+        let resource = if responses.watches > 0 { Resource::Events } else { Resource::Responses };
         Backlog { part, memory: responses.account.as_ref().map(|account| account.charge(resource, 0)) }
     }
 
@@ -118,19 +121,29 @@ impl UnreadResponses {
         let mut was_contended = false;
         loop {
             // Only the connection's own task adds parts, so an idle connection needs neither a waker nor a timer.
-            let oldest = poll_fn(|_| {
-                let has_watched = self.lock().has_watched;
-                has_watched.then(|| self.oldest(|id| id.has_events)).flatten().map_or(Poll::Pending, Poll::Ready)
-            });
-            let is_stalled = oldest.await.elapsed() >= STALL_TIME_MAX;
+            let since = poll_fn(|_| self.events_unread_since().map_or(Poll::Pending, Poll::Ready)).await;
+            let is_stalled = since.elapsed() >= STALL_TIME_MAX;
+            let is_contended = self.do_other_streams_wait(account);
             // A large event for many watchers makes some of them wait for a moment, so one sample is not enough.
-            let is_contended = account.is_contended(Resource::Events);
             if is_stalled && is_contended && was_contended {
                 return;
             }
             was_contended = is_contended;
+            // Two samples must fit well into the stall time.
             sleep(STALL_TIME_MAX / 4).await;
         }
+    }
+
+    /// Streams take turns on a slow link, so one of them can wait for long although the client reads.
+    fn events_unread_since(&self) -> Option<Instant> {
+        let Responses { watches, events_read_at, .. } = *self.lock();
+        let oldest = (watches > 0).then(|| self.oldest(|id| id.has_events))??;
+        Some(oldest).max(events_read_at)
+    }
+
+    fn do_other_streams_wait(&self, account: &Account) -> bool {
+        let has_several = self.lock().watches > 1;
+        if has_several { account.is_contended(Resource::Events) } else { account.do_others_wait(Resource::Events) }
     }
 
     fn oldest(&self, counts: impl Fn(&ResponseId) -> bool) -> Option<Instant> {
@@ -205,8 +218,12 @@ impl AsRef<[u8]> for Part {
 impl Drop for Part {
     fn drop(&mut self) {
         let mut responses = self.unread.lock();
+        let now = Instant::now();
+        if self.response.has_events {
+            responses.events_read_at = Some(now);
+        }
         let waiting = responses.waiting.get_mut(&self.response).expect("an answer waits as long as its parts");
-        (waiting.parts, waiting.since) = (waiting.parts - 1, Instant::now());
+        (waiting.parts, waiting.since) = (waiting.parts - 1, now);
         if waiting.parts == 0 {
             responses.waiting.remove(&self.response);
         }
@@ -216,6 +233,36 @@ impl Drop for Part {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt;
+    use protocol::internal::Source;
+    use protocol::internal::sharing::{Ledger, Plan};
+
+    #[test]
+    fn a_client_that_reads_any_of_its_watches_has_not_stalled() {
+        let unread = UnreadResponses::default();
+        unread.note_watch();
+        let part = |number| Part::new(Bytes::new(), ResponseId { number, ..SOCKET }, unread.clone());
+        let (_waiting, read) = (part(1), part(2));
+        let since = unread.events_unread_since();
+        while Some(Instant::now()) == since {}
+        drop(read);
+        assert!(unread.events_unread_since() > since);
+    }
+
+    #[test]
+    fn the_watches_of_one_stream_do_not_block_each_other() {
+        for (streams, waiting_port, blocks) in [(1, 1, false), (1, 2, true), (2, 1, true)] {
+            let ledger = Ledger::new(Plan::of(1 << 30).with_limit(Resource::Events, 1 << 20), ());
+            let account = |port| ledger.account(Some(&Source::new(None, Some(([10, 0, 0, 1], port).into())))).clone();
+            let _held = account(1).charge(Resource::Events, 2 << 20);
+            let waiter = account(waiting_port);
+            let mut waiting = Box::pin(waiter.take(Resource::Events, 1 << 20));
+            assert!(waiting.as_mut().now_or_never().is_none());
+            let unread = UnreadResponses::default();
+            (0..streams).for_each(|_| unread.note_watch());
+            assert_eq!(unread.do_other_streams_wait(&account(1)), blocks, "{streams} streams, port {waiting_port}");
+        }
+    }
 
     #[tokio::test]
     async fn a_client_that_takes_a_part_now_and_then_is_not_slow() {
