@@ -22,6 +22,8 @@ use crate::{Actions, AppendOutcome, Body, DropReason, Entry, EntryKind, Instant,
 pub(crate) struct Follower {
     /// The index up to which this log is known to match the log of this term's leader.
     pub(crate) matched: LogIndex,
+    /// The highest promise of this term's leader (`promise.rs`).
+    pub(crate) promised: LogIndex,
     /// The index in the last acknowledgement to the leader, and its time.
     acknowledged: Option<LogIndex>,
     acknowledged_at: Instant,
@@ -123,7 +125,7 @@ impl Follower {
     }
 
     /// Returns the index up to which this log both matches the leader's and is durable.
-    fn match_index(&self, core: &Core) -> LogIndex {
+    pub(crate) fn match_index(&self, core: &Core) -> LogIndex {
         self.matched.max(core.commit).min(core.writes.durable_index())
     }
 

@@ -14,6 +14,7 @@
 
 use crate::lease::Lease;
 use crate::progress::Progress;
+use crate::read::is_from_intact_node;
 use crate::state::{Core, drop_message};
 use crate::{
     Actions, AppendOutcome, Body, DropReason, Entry, EntryKind, Instant, LogIndex, LogPosition, LogRange, NodeId,
@@ -52,6 +53,8 @@ pub(crate) struct Leader {
     pub(crate) heartbeat_at: Instant,
     /// The newest read round (thesis §6.4).
     pub(crate) read_round: u64,
+    /// The highest promise to any peer (`promise.rs`).
+    pub(crate) promised: LogIndex,
     transfer: Option<Transfer>,
     pub(crate) lease: Lease,
     /// Payload bytes proposed in this term and not yet committed.
@@ -70,6 +73,7 @@ impl Leader {
             peers: Vec::new(),
             heartbeat_at: core.now + core.config.heartbeat_interval,
             read_round: 0,
+            promised: LogIndex::ZERO,
             transfer: None,
             lease: Lease::new(),
             uncommitted_bytes: 0,
@@ -251,36 +255,47 @@ impl Leader {
             core.send(from, Body::ReadIndexReply { request, index: None }, actions);
             return;
         }
+        // The request shows that its sender was still in this term after its reads had begun, as an echo would.
+        if is_from_intact_node(request) && core.knows_commit() && self.is_quorum_with(core, from) {
+            return core.send(from, Body::ReadIndexReply { request, index: Some(self.read_index(core)) }, actions);
+        }
         core.reads.gather_from(from, request, core.now);
         self.confirm_reads(core, actions);
     }
 
-    /// Ends the current round if a quorum has echoed it, and starts the next round if reads are
-    /// waiting.
+    /// Ends the rounds that a quorum has echoed, and starts the next round if that is due.
     fn confirm_reads(&mut self, core: &mut Core, actions: &mut Actions) {
         loop {
-            if let Some(round) = core.reads.confirmation() {
-                let echoed = |id: NodeId| {
-                    id == core.id() || self.progress(id).is_some_and(|it| it.counts() && it.read_round >= round.number)
-                };
-                if !core.membership().has_quorum(echoed) {
-                    return;
-                }
-                core.reads.confirmed(core.hard_state.term, actions);
+            while let Some(round) = core.reads.oldest()
+                && self.is_echoed(core, round.number)
+            {
+                core.reads.complete_oldest(Some(round.index), core.hard_state.term, actions);
             }
-            // A leader does not know which entries are committed before it has committed one in its
-            // term (Raft §8, thesis §6.4).
-            if !core.knows_commit() || !core.reads.wants_confirmation() {
+            if self.next_round_at(core).is_none_or(|at| at > core.now) {
                 return;
             }
             self.read_round += 1;
-            core.reads.start_round(self.read_round, core.commit, core.now);
-            self.lease.round_sent(self.read_round, core.now);
+            // The lease remembers only a few rounds, and the oldest pending one must stay among them.
+            if core.reads.oldest().is_none() {
+                self.lease.round_sent(self.read_round, core.now);
+            }
+            core.reads.start_round(self.read_round, self.read_index(core), core.now);
             for position in 0..self.peers.len() {
                 let id = self.peers[position].id;
                 self.send_heartbeat(core, id, actions);
             }
         }
+    }
+
+    fn is_echoed(&self, core: &Core, round: u64) -> bool {
+        let has_echoed = |id| self.progress(id).is_some_and(|it| it.counts() && it.read_round >= round);
+        core.membership().has_quorum(|id| id == core.id() || has_echoed(id))
+    }
+
+    /// A leader does not know which entries are committed before it has committed one in its term (Raft §8, thesis
+    /// §6.4).
+    fn next_round_at(&self, core: &Core) -> Option<Instant> {
+        core.next_confirmation_at().filter(|_| core.knows_commit())
     }
 
     /// Starts to transfer leadership (thesis §3.10). Waiting reads are refused, and so are new
@@ -355,6 +370,9 @@ impl Leader {
         if self.transfer.is_some_and(|transfer| core.now >= transfer.until) {
             self.transfer = None;
         }
+        if self.next_round_at(core).is_some_and(|at| at <= core.now) {
+            self.confirm_reads(core, actions);
+        }
         if core.now < self.heartbeat_at {
             return;
         }
@@ -378,8 +396,9 @@ impl Leader {
     }
 
     /// Returns when [`Leader::tick`] has something to do.
-    pub(crate) fn deadline(&self) -> Instant {
-        self.transfer.map_or(self.heartbeat_at, |transfer| self.heartbeat_at.min(transfer.until))
+    pub(crate) fn deadline(&self, core: &Core) -> Instant {
+        let deadlines = [self.transfer.map(|transfer| transfer.until), self.next_round_at(core)];
+        deadlines.into_iter().flatten().fold(self.heartbeat_at, Instant::min)
     }
 
     pub(crate) fn progress(&self, id: NodeId) -> Option<&Progress> {

@@ -10,7 +10,7 @@
 //! | terms, and the order of work in a step | `node.rs` |
 //! | roles | `follower.rs`, `candidate.rs`, `leader.rs`; voting is in `election.rs` |
 //! | the log, and its durable part | `log.rs`, `writes.rs` |
-//! | sending to peers | `replication.rs`, `progress.rs` |
+//! | sending to peers | `replication.rs`, `progress.rs`, `promise.rs` |
 //! | reads, leases, snapshots | `read.rs`, `lease.rs`, `snapshot.rs` |
 //! | members: changes and repairs | `membership.rs`, `configuration.rs`, `change.rs`, `repair.rs` |
 //! | invariants | `invariants.rs` |
@@ -42,6 +42,7 @@ mod membership;
 mod message;
 mod node;
 mod progress;
+mod promise;
 mod random;
 mod read;
 mod repair;
@@ -71,6 +72,8 @@ pub use membership::{
 pub use message::{AppendOutcome, Body, Message, Timestamps};
 pub use node::Node;
 pub use progress::Replication;
+#[doc(hidden)]
+pub use promise::Promise;
 pub use status::{PeerProgress, Status};
 pub use types::{
     Entry, EntryKind, GroupId, HardState, Instant, LogIndex, LogMark, LogPosition, LogRange, NodeId, Term,

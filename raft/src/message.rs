@@ -107,10 +107,10 @@ pub enum Body {
     },
     /// A follower asks the leader for a read index (thesis §6.4).
     ReadIndex {
-        /// Chosen by the follower's core; increases during one run of the node.
+        /// Chosen by the follower's core. Apart from its highest bit, it increases during one run of the node.
         request: u64,
     },
-    /// The leader has confirmed its leadership since the request came in.
+    /// The leader has confirmed its leadership since the request was sent.
     ReadIndexReply {
         /// The number of the request that this message responds to.
         request: u64,

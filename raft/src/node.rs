@@ -17,7 +17,7 @@ use crate::state::{Core, drop_message};
 use crate::status::{PeerProgress, Status};
 use crate::{
     Actions, Body, ChangeError, Changed, Config, DropReason, Event, FetchSnapshot, InstallSnapshot, Instant,
-    LogPosition, Membership, Message, NodeId, ProposeError, RepairId, Restored, Role, Term, TransferError,
+    LogPosition, Membership, Message, NodeId, Promise, ProposeError, RepairId, Restored, Role, Term, TransferError,
 };
 use bytes::Bytes;
 
@@ -126,6 +126,28 @@ impl Node {
         self.core.is_reluctant = is_reluctant;
     }
 
+    /// Allows the shortcuts of `read.rs` and `promise.rs`. Every member must support them, and the caller must then
+    /// send the [promises](Node::next_promise).
+    #[doc(hidden)]
+    pub fn use_shortcuts(&mut self, is_allowed: bool) {
+        self.core.uses_shortcuts = is_allowed;
+    }
+
+    /// Returns the next promise to send, and its receiver. Call this after a step until it returns `None`.
+    #[doc(hidden)]
+    pub fn next_promise(&mut self) -> Option<(NodeId, Promise)> {
+        let RoleState::Leader(leader) = &mut self.role else { return None };
+        leader.next_promise(&self.core)
+    }
+
+    /// Records a promise, which takes effect in the next step.
+    #[doc(hidden)]
+    pub fn on_promise(&mut self, promise: Promise) {
+        if let RoleState::Follower(follower) = &mut self.role {
+            follower.on_promise(&self.core, promise);
+        }
+    }
+
     /// Sets the payload of the first entry of this term, in case this node wins the election that
     /// it is in. The bytes are opaque, and do not affect any decision. For example, a driver may
     /// put signed votes there. This method has no effect unless the role is [`Role::Candidate`],
@@ -157,11 +179,11 @@ impl Node {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         match &self.role {
-            RoleState::Leader(leader) => Some(leader.deadline()),
+            RoleState::Leader(leader) => Some(leader.deadline(&self.core)),
             RoleState::Follower(_) | RoleState::Candidate(_) => {
-                let repeat_at =
-                    self.core.reads.confirmation().map(|it| it.sent_at + self.core.config.heartbeat_interval);
-                Some(repeat_at.map_or(self.core.election_at, |repeat_at| repeat_at.min(self.core.election_at)))
+                let repeat_at = self.core.reads.newest().map(|it| it.sent_at + self.core.config.heartbeat_interval);
+                let deadlines = [repeat_at, self.core.next_confirmation_at()];
+                Some(deadlines.into_iter().flatten().fold(self.core.election_at, Instant::min))
             }
         }
     }
@@ -519,9 +541,8 @@ impl Node {
         let is_follower = matches!(self.role, RoleState::Follower(_));
         let term = core.term();
         if !is_follower || core.leader != Some(from) || !core.reads.answered(request, index, term, actions) {
-            return drop_message(DropReason::Unexpected, actions);
+            drop_message(DropReason::Unexpected, actions);
         }
-        request_reads(core, actions);
     }
 
     fn on_snapshot_fetched(&mut self, position: LogPosition, membership: Membership, actions: &mut Actions) {
@@ -588,6 +609,7 @@ impl Node {
         let core = &mut self.core;
         core.release_vote(actions);
         if let RoleState::Follower(follower) = &mut self.role {
+            follower.commit_promised(core);
             follower.release_reply(core, actions);
         }
         actions.apply = core.hand_out();
@@ -601,21 +623,23 @@ impl Node {
     }
 }
 
-/// Asks the leader for a read index for the reads that are queued on this follower.
+/// Asks the leader for a read index for the reads that are queued on this follower, if that is due.
 fn request_reads(core: &mut Core, actions: &mut Actions) {
     let Some(leader) = core.leader else { return };
-    if core.reads.wants_confirmation() {
-        let request = core.reads.start_request(core.now);
+    if core.next_confirmation_at().is_some_and(|at| at <= core.now) {
+        let request = core.reads.start_request(core.uses_shortcuts && !core.is_under_repair(), core.now);
         core.send(leader, Body::ReadIndex { request }, actions);
     }
 }
 
-/// Resends a follower's unanswered request, and gives up after an election timeout.
+/// Sends a follower's next request or resends its newest one, and gives up after an election timeout.
 fn tick_reads(core: &mut Core, actions: &mut Actions) {
-    let (Some(request), Some(leader)) = (core.reads.confirmation(), core.leader) else { return };
-    if core.now.since(request.started_at) >= core.config.election_timeout {
-        core.reads.refuse_all(core.hard_state.term, actions);
-    } else if core.now.since(request.sent_at) >= core.config.heartbeat_interval {
+    if core.reads.oldest().is_some_and(|oldest| core.now.since(oldest.started_at) >= core.config.election_timeout) {
+        return core.reads.refuse_all(core.hard_state.term, actions);
+    }
+    request_reads(core, actions);
+    let (Some(request), Some(leader)) = (core.reads.newest(), core.leader) else { return };
+    if core.now.since(request.sent_at) >= core.config.heartbeat_interval {
         core.reads.repeated(core.now);
         core.send(leader, Body::ReadIndex { request: request.number }, actions);
     }

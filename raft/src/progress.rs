@@ -58,7 +58,8 @@ pub(crate) struct Progress {
     pub(crate) heard: bool,
     /// The newest read round that the peer has echoed (thesis §6.4).
     pub(crate) read_round: u64,
-    /// The highest commit index that was sent to the peer in an append that covers that index.
+    /// The highest commit index that was sent to the peer in an append that covers that index, or the
+    /// highest promise.
     pub(crate) commit_sent: LogIndex,
     /// Set if the peer has lost persistent state and is not repaired yet. Its responses do not
     /// count toward a quorum (`repair.rs`).

@@ -7,23 +7,33 @@
 //! Echoes from a quorum confirm the round, and with it every read that was queued before the round
 //! started.
 //!
-//! Only one round is pending at a time, and later reads are queued for the next round. The leader
-//! numbers its rounds from zero in each term, so an echo refers only to this leader's term. A
-//! duplicate or late echo can only confirm a round that had started before the echo was sent.
+//! The leader numbers its rounds from zero in each term, so an echo refers only to this leader's
+//! term. A duplicate or late echo can only confirm a round that had started before the echo was sent.
 //!
 //! A follower batches its reads in the same way, but asks the leader for the read index instead of
-//! starting rounds: one request is pending, and later reads are queued for the next request.
-//! Requests are numbered from a random start, so a reply to an earlier run of this node matches no
-//! current request.
+//! starting rounds. Requests are numbered from a random start, so a reply to an earlier run of this
+//! node matches no current request. A reply also serves the reads of earlier requests.
+//!
+//! While a round or a request is pending, later reads are queued for the next one. Two *shortcuts*
+//! reduce every read to one round trip (`docs/decisions/0045-one-round-trip.md`). The next round or
+//! request starts without waiting for the previous one, and a leader needs no round for a follower
+//! with which it forms a quorum.
 //!
 //! Every read completes: either it gets a read index, or it is refused. A read is refused when the
 //! node's role or the leader changes, or when the read has waited for an election timeout.
 //!
 //! Reads from the leader's lease need no round: see `lease.rs`.
 
+use crate::state::Core;
 use crate::{Actions, random::Random};
 use crate::{Body, Instant, LogIndex, LogRange, Message, NodeId, ReadReady, Send, Term};
-use alloc::vec::Vec;
+use alloc::collections::VecDeque;
+
+/// This many confirmations may start in one heartbeat interval while others are pending. That bounds their number
+/// and their cost, and by default a read waits a millisecond at most.
+const OVERLAPS_PER_HEARTBEAT: u32 = 100;
+/// This bit of a request says that its sender is not under repair, and so counts toward a quorum.
+const INTACT: u64 = 1 << 63;
 
 /// The origin of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +44,7 @@ enum Requester {
     Peer(NodeId, u64),
 }
 
-/// The pending confirmation: a leader's round or a follower's request.
+/// A pending confirmation: a leader's round or a follower's request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Confirmation {
     /// The number of the round or of the request.
@@ -42,41 +52,61 @@ pub(crate) struct Confirmation {
     pub(crate) started_at: Instant,
     pub(crate) sent_at: Instant,
     /// On the leader: the index for the reads of this round.
-    index: LogIndex,
+    pub(crate) index: LogIndex,
+    reads: usize,
 }
 
 /// Reads that wait for an index.
 #[derive(Debug, Clone)]
 pub(crate) struct Reads {
-    gathering: Vec<Requester>,
-    confirming: Vec<Requester>,
-    confirmation: Option<Confirmation>,
-    /// The arrival time of the oldest read that is queued for the next round.
+    /// The reads of each confirmation in turn, and then those that are queued for the next one.
+    waiting: VecDeque<Requester>,
+    /// The number of reads that belong to a confirmation.
+    confirming: usize,
+    confirmations: VecDeque<Confirmation>,
+    /// The arrival time of the oldest read that is queued for the next confirmation.
     gathering_since: Option<Instant>,
     /// The number of the newest request that this node has sent as a follower.
     request: u64,
 }
 
+pub(crate) fn is_from_intact_node(request: u64) -> bool {
+    request & INTACT != 0
+}
+
+impl Core {
+    /// Returns when the next confirmation should start, if any read waits for that.
+    pub(crate) fn next_confirmation_at(&self) -> Option<Instant> {
+        let since = self.reads.gathering_since?;
+        let Some(newest) = self.reads.newest() else { return Some(since) };
+        self.uses_shortcuts.then(|| newest.started_at + self.config.heartbeat_interval / OVERLAPS_PER_HEARTBEAT)
+    }
+}
+
 impl Reads {
     pub(crate) fn new(random: &mut Random) -> Reads {
-        // Uses only the lower half of the numbers, so that counting up cannot overflow.
-        let request = random.next() >> 1;
-        Reads { gathering: Vec::new(), confirming: Vec::new(), confirmation: None, gathering_since: None, request }
+        // Uses only the lowest quarter of the numbers, so that counting up cannot reach the highest bit.
+        let request = random.next() >> 2;
+        Reads {
+            waiting: VecDeque::new(),
+            confirming: 0,
+            confirmations: VecDeque::new(),
+            gathering_since: None,
+            request,
+        }
     }
 
     /// Returns the number of waiting reads.
     pub(crate) fn len(&self) -> usize {
-        self.gathering.len() + self.confirming.len()
+        self.waiting.len()
     }
 
-    /// Returns the pending confirmation.
-    pub(crate) fn confirmation(&self) -> Option<Confirmation> {
-        self.confirmation
+    pub(crate) fn oldest(&self) -> Option<Confirmation> {
+        self.confirmations.front().copied()
     }
 
-    /// Returns whether the next confirmation should start.
-    pub(crate) fn wants_confirmation(&self) -> bool {
-        self.confirmation.is_none() && !self.gathering.is_empty()
+    pub(crate) fn newest(&self) -> Option<Confirmation> {
+        self.confirmations.back().copied()
     }
 
     /// Returns when the oldest read that is queued for the next round arrived.
@@ -87,54 +117,55 @@ impl Reads {
     /// Adds a local read.
     pub(crate) fn gather(&mut self, token: u64, now: Instant) {
         self.gathering_since.get_or_insert(now);
-        self.gathering.push(Requester::Local(token));
+        self.waiting.push_back(Requester::Local(token));
     }
 
-    /// Adds a follower's read. Followers resend unanswered requests, and one response is enough.
+    /// Adds a follower's read. Followers resend unanswered requests, and a response to the newest one is enough.
     pub(crate) fn gather_from(&mut self, peer: NodeId, request: u64, now: Instant) {
         let requester = Requester::Peer(peer, request);
-        if self.confirming.contains(&requester) {
+        if self.waiting.contains(&requester) {
             return;
         }
         self.gathering_since.get_or_insert(now);
-        let earlier = self.gathering.iter_mut().find(|other| matches!(other, Requester::Peer(id, _) if *id == peer));
-        match earlier {
-            Some(Requester::Peer(_, earlier)) => *earlier = request,
-            Some(Requester::Local(_)) | None => self.gathering.push(requester),
+        let is_from_peer = |other: &&mut Requester| matches!(other, Requester::Peer(id, _) if *id == peer);
+        match self.waiting.range_mut(self.confirming..).find(is_from_peer) {
+            Some(earlier) => *earlier = requester,
+            None => self.waiting.push_back(requester),
         }
     }
 
     /// Starts round `number` for all queued reads, which will get `index`.
     pub(crate) fn start_round(&mut self, number: u64, index: LogIndex, now: Instant) {
-        assert!(self.confirmation.is_none(), "round {number} started while one is under way");
-        core::mem::swap(&mut self.gathering, &mut self.confirming);
+        let reads = self.waiting.len() - self.confirming;
+        assert!(reads > 0, "round {number} started without a read");
+        self.confirming += reads;
         self.gathering_since = None;
-        self.confirmation = Some(Confirmation { number, started_at: now, sent_at: now, index });
+        self.confirmations.push_back(Confirmation { number, started_at: now, sent_at: now, index, reads });
     }
 
     /// Starts a follower's request for all queued reads.
-    pub(crate) fn start_request(&mut self, now: Instant) -> u64 {
+    pub(crate) fn start_request(&mut self, is_intact: bool, now: Instant) -> u64 {
         self.request += 1;
-        self.start_round(self.request, LogIndex::ZERO, now);
-        self.request
+        let number = if is_intact { self.request | INTACT } else { self.request };
+        self.start_round(number, LogIndex::ZERO, now);
+        number
     }
 
-    /// Records that the pending request is sent again.
+    /// Records that the newest request is sent again.
     pub(crate) fn repeated(&mut self, now: Instant) {
-        if let Some(confirmation) = &mut self.confirmation {
+        if let Some(confirmation) = self.confirmations.back_mut() {
             confirmation.sent_at = now;
         }
     }
 
-    /// Ends the leader's round successfully: all its reads get their index.
-    pub(crate) fn confirmed(&mut self, term: Term, actions: &mut Actions) {
-        let confirmation = self.confirmation.take().expect("only a round under way is confirmed");
-        for requester in self.confirming.drain(..) {
-            answer(requester, Some(confirmation.index), term, actions);
-        }
+    /// Gives the reads of the oldest confirmation their index, or refuses them.
+    pub(crate) fn complete_oldest(&mut self, index: Option<LogIndex>, term: Term, actions: &mut Actions) {
+        let Confirmation { reads, .. } = self.confirmations.pop_front().expect("only a pending round is completed");
+        self.confirming -= reads;
+        self.waiting.drain(..reads).for_each(|requester| answer(requester, index, term, actions));
     }
 
-    /// Handles the leader's response to `request`. Returns whether that is the pending request.
+    /// Handles the leader's response to `request`. Returns whether that request is pending.
     pub(crate) fn answered(
         &mut self,
         request: u64,
@@ -142,23 +173,17 @@ impl Reads {
         term: Term,
         actions: &mut Actions,
     ) -> bool {
-        if self.confirmation.is_none_or(|confirmation| confirmation.number != request) {
-            return false;
-        }
-        self.confirmation = None;
-        for requester in self.confirming.drain(..) {
-            answer(requester, index, term, actions);
-        }
+        let Some(position) = self.confirmations.iter().position(|it| it.number == request) else { return false };
+        (0..=position).for_each(|_| self.complete_oldest(index, term, actions));
         true
     }
 
     /// Refuses all waiting reads.
     pub(crate) fn refuse_all(&mut self, term: Term, actions: &mut Actions) {
-        self.confirmation = None;
+        self.confirmations.clear();
+        self.confirming = 0;
         self.gathering_since = None;
-        for requester in self.confirming.drain(..).chain(self.gathering.drain(..)) {
-            answer(requester, None, term, actions);
-        }
+        self.waiting.drain(..).for_each(|requester| answer(requester, None, term, actions));
     }
 }
 
@@ -187,10 +212,9 @@ mod tests {
         reads.gather(1, Instant::ORIGIN);
         reads.start_round(1, LogIndex(5), Instant::ORIGIN);
         reads.gather(2, Instant::ORIGIN);
-        assert!(!reads.wants_confirmation());
-        reads.confirmed(Term(1), &mut actions);
+        reads.complete_oldest(Some(LogIndex(5)), Term(1), &mut actions);
         assert_eq!(actions.reads, [ReadReady { token: 1, index: LogIndex(5) }]);
-        assert!(reads.wants_confirmation());
+        assert!(reads.gathering_since().is_some());
         assert_eq!(reads.len(), 1);
     }
 
@@ -201,7 +225,7 @@ mod tests {
         reads.gather_from(NodeId(2), 7, Instant::ORIGIN);
         reads.start_round(1, LogIndex(5), Instant::ORIGIN);
         reads.gather_from(NodeId(2), 7, Instant::ORIGIN);
-        reads.confirmed(Term(3), &mut actions);
+        reads.complete_oldest(Some(LogIndex(5)), Term(3), &mut actions);
         assert_eq!(actions.send.len(), 1);
         assert_eq!(reads.len(), 0);
     }
@@ -211,7 +235,7 @@ mod tests {
     fn answer_to_another_request_answers_nothing() {
         let (mut reads, mut actions) = (reads(), Actions::default());
         reads.gather(1, Instant::ORIGIN);
-        let request = reads.start_request(Instant::ORIGIN);
+        let request = reads.start_request(false, Instant::ORIGIN);
         assert!(!reads.answered(request - 1, Some(LogIndex(1)), Term(1), &mut actions));
         assert!(actions.reads.is_empty());
         assert!(reads.answered(request, Some(LogIndex(9)), Term(1), &mut actions));
@@ -221,8 +245,7 @@ mod tests {
 
     #[test]
     fn two_lives_number_their_requests_differently() {
-        let one = Reads::new(&mut Random::new(1)).start_request(Instant::ORIGIN);
-        let other = Reads::new(&mut Random::new(2)).start_request(Instant::ORIGIN);
+        let [one, other] = [1, 2].map(|seed| Reads::new(&mut Random::new(seed)).request);
         assert!(one.abs_diff(other) > 1 << 32, "{one} and {other}");
     }
 

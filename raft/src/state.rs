@@ -48,6 +48,8 @@ pub(crate) struct Core {
     pub(crate) is_needed: bool,
     /// Whether this node lets the other voters start an election first.
     pub(crate) is_reluctant: bool,
+    /// See [`crate::Node::use_shortcuts`].
+    pub(crate) uses_shortcuts: bool,
     /// The time at which this node starts an election, if it hears from no leader.
     pub(crate) election_at: Instant,
     /// The time at which the leader was last heard. Elections by others are ignored until an
@@ -97,6 +99,7 @@ impl Core {
             vote_owed: None,
             is_needed: false,
             is_reluctant: false,
+            uses_shortcuts: false,
             election_at: now,
             leader_heard_at: now,
             is_leader_unreachable: false,

@@ -9,15 +9,23 @@ use crate::model_support::world::{Bounds, Change, DiskBehaviour};
 
 const SMALL: Bounds = Bounds {
     voters: 3,
+    has_learner: false,
+    shortcuts: false,
     timeouts: 2,
     heartbeats: 0,
     proposals: 1,
     crashes: 0,
+    reads: 0,
+    transfers: 0,
+    losses: 0,
     link: 1,
     duplicates: 0,
     change: None,
     disk: DiskBehaviour::Honest { at_once: true },
 };
+
+const SHORTCUTS: Bounds = Bounds { shortcuts: true, timeouts: 1, reads: 1, ..SMALL };
+const EARLY: &str = "a follower commits first";
 
 /// Whether the two largest of the small configurations have their full bounds.
 fn is_full() -> bool {
@@ -138,4 +146,65 @@ fn large_messages_overtake_each_other() {
 fn large_a_message_arrives_twice() {
     let bounds = Bounds { timeouts: 2, proposals: 1, duplicates: 1, ..SMALL };
     covers("two candidates, an entry, a message twice", bounds).requires(&["elected", "committed"]);
+}
+
+#[test]
+fn shortcuts_with_a_read() {
+    covers("shortcuts: one candidate, an entry, a read", SHORTCUTS).requires(&[
+        EARLY,
+        "a leader reads",
+        "a follower reads",
+    ]);
+}
+
+#[test]
+fn shortcuts_with_a_learner() {
+    let bounds = Bounds { voters: 2, has_learner: true, ..SHORTCUTS };
+    covers("shortcuts: two voters and a learner", bounds).requires(&[EARLY, "a follower reads"]);
+}
+
+#[test]
+fn shortcuts_with_writes_under_way() {
+    let bounds = Bounds { reads: 0, crashes: 1, disk: DiskBehaviour::Honest { at_once: false }, ..SHORTCUTS };
+    covers("shortcuts: a crash, writes under way", bounds).requires(&[EARLY, "crashed with a write under way"]);
+}
+
+#[test]
+#[ignore = "takes minutes: make model"]
+fn large_shortcuts_with_two_candidates() {
+    let explored = covers("shortcuts: two candidates, an entry, a read", Bounds { timeouts: 2, ..SHORTCUTS });
+    explored.requires(&[EARLY, "a follower reads", "two leaders, of different terms"]);
+}
+
+#[test]
+#[ignore = "takes minutes: make model"]
+fn large_shortcuts_with_a_lost_disk() {
+    let bounds = Bounds { timeouts: 2, reads: 0, losses: 1, ..SHORTCUTS };
+    covers("shortcuts: two candidates, an entry, a lost disk", bounds)
+        .requires(&[EARLY, "a node under repair follows"]);
+}
+
+#[test]
+#[ignore = "takes minutes: make model"]
+fn large_shortcuts_with_a_read_at_a_lost_disk() {
+    let bounds = Bounds { timeouts: 2, proposals: 0, losses: 1, ..SHORTCUTS };
+    let explored = covers("shortcuts: two candidates, a read, a lost disk", bounds);
+    explored.requires(&["a follower reads", "a node under repair follows"]);
+}
+
+#[test]
+#[ignore = "takes minutes: make model"]
+fn large_shortcuts_with_a_transfer() {
+    let explored = covers("shortcuts: an entry, a read, a transfer", Bounds { transfers: 1, ..SHORTCUTS });
+    explored.requires(&[EARLY, "a follower reads", "two leaders, of different terms"]);
+}
+
+#[test]
+#[ignore = "takes minutes: make model"]
+fn large_shortcuts_with_joint_memberships() {
+    for (voters, change) in [(2, Change::Add), (3, Change::RemoveLast)] {
+        let bounds = Bounds { voters, change: Some(change), ..SHORTCUTS };
+        let explored = covers(&format!("shortcuts: an entry, a read, {change:?}"), bounds);
+        explored.requires(&[EARLY, "a follower reads", "membership changed"]);
+    }
 }

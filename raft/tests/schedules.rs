@@ -62,7 +62,7 @@ fn disturb(cluster: &mut Cluster) {
 }
 
 /// Faults for a while; then everything works, and all nodes must agree and make progress.
-fn run_schedule(seed: u64) -> [u64; 8] {
+fn run_schedule(seed: u64) -> [u64; 9] {
     let size = [1, 2, 3, 3, 3, 5, 5, 7][usize::try_from(seed % 8).unwrap()];
     let (changes, losses, lease_reads) = (seed % 3 == 1, seed % 5 < 2, seed % 7 == 3);
     let mut cluster = Cluster::with_spares(size, if changes { 3 } else { 0 }, lease_reads, seed);
@@ -92,7 +92,17 @@ fn run_schedule(seed: u64) -> [u64; 8] {
     let memberships = checks.memberships.len() as u64 - 1;
     let disturbances = [checks.elections, checks.installs, checks.loads, checks.truncations];
     let [elections, installs, loads, truncations] = disturbances;
-    [entries, checks.reads_served, elections, installs, loads, truncations, memberships, checks.repairs]
+    [
+        entries,
+        checks.reads_served,
+        elections,
+        installs,
+        loads,
+        truncations,
+        memberships,
+        checks.repairs,
+        checks.early_commits,
+    ]
 }
 
 /// Changes members while links are cut. Then some nodes are lost for good, and the others are a
@@ -167,7 +177,7 @@ fn run_each<T>(seeds: impl Iterator<Item = u64>, test: &str, run: impl Fn(u64) -
 }
 
 fn run_seeds(seeds: impl Iterator<Item = u64>) {
-    let (mut schedules, mut totals) = (0_u64, [0_u64; 8]);
+    let (mut schedules, mut totals) = (0_u64, [0_u64; 9]);
     for counts in run_each(seeds, "random_schedules", run_schedule) {
         schedules += 1;
         for (total, count) in totals.iter_mut().zip(counts) {
@@ -177,8 +187,8 @@ fn run_seeds(seeds: impl Iterator<Item = u64>) {
     // The schedules must have an effect: if faults stopped all work, or never happened, they would
     // find nothing.
     let per_hundred = totals.map(|total| 100 * total / schedules);
-    let [entries, reads, elections, installs, loads, truncations, memberships, repairs] = per_hundred;
-    let works = entries > 2000 && reads > 300 && memberships > 50 && repairs > 10;
+    let [entries, reads, elections, installs, loads, truncations, memberships, repairs, early_commits] = per_hundred;
+    let works = entries > 2000 && reads > 300 && memberships > 50 && repairs > 10 && early_commits > 100;
     let busy = works && elections > 200 && installs > 10 && loads > 50 && truncations > 10;
     assert!(busy || schedules < 100, "counts for every hundred schedules: {per_hundred:?}");
 }

@@ -12,8 +12,7 @@ pub struct Checks {
     committed: Vec<Entry>,
     /// Memberships applied on any node, by log index.
     pub memberships: BTreeMap<LogIndex, Membership>,
-    /// Entries committed by leaders, by index: the entry's term, and the first term whose leader
-    /// committed it.
+    /// Committed entries, by index: the entry's term, and the term in which it was committed.
     committed_by: Vec<(Term, Term)>,
     /// The highest index that any node has known to be committed.
     commit_known: LogIndex,
@@ -26,8 +25,8 @@ pub struct Checks {
     pub loads: u64,
     pub truncations: u64,
     pub repairs: u64,
-    /// The current leaders and their terms.
-    leading: BTreeMap<NodeId, Term>,
+    /// How often a follower was the first to know of a commit.
+    pub early_commits: u64,
     steps: u64,
 }
 
@@ -73,7 +72,7 @@ impl Checks {
         if let Some(changed) = actions.changed.filter(|changed| changed.role == Role::Leader) {
             self.elected(id, changed.term, node);
         }
-        self.committed_somewhere(id, node);
+        self.committed_somewhere(node);
         actions.reads.iter().for_each(|ready| self.read_ready(id, *ready));
         actions.reads_refused.iter().for_each(|token| self.read_refused(id, *token));
     }
@@ -112,18 +111,13 @@ impl Checks {
         }
     }
 
-    /// Notes the entries that a node knows to be committed. A leader may commit and transfer
-    /// leadership in one step, but what it commits is still of its own term.
-    fn committed_somewhere(&mut self, id: NodeId, node: &Node) {
+    /// Notes the entries that a node is the first to know as committed. They were committed in its term.
+    fn committed_somewhere(&mut self, node: &Node) {
         let status = node.status();
+        self.early_commits += u64::from(status.role == Role::Follower && status.commit > self.commit_known);
         self.commit_known = self.commit_known.max(status.commit);
-        if status.role == Role::Leader {
-            self.leading.insert(id, status.term);
-        } else if self.leading.remove(&id) != Some(status.term) {
-            return;
-        }
         for index in (self.committed_by.len() as u64 + 1..=status.commit.0).map(LogIndex) {
-            let entry_term = node.log().term(index).expect("a leader holds what it commits");
+            let entry_term = node.log().term(index).expect("a node holds what it commits");
             self.committed_by.push((entry_term, status.term));
         }
     }
@@ -155,7 +149,6 @@ impl Checks {
     /// A crash ends the node's reads.
     pub fn crashed(&mut self, id: NodeId) {
         self.reads.retain(|(of, _), _| *of != id);
-        self.leading.remove(&id);
     }
 
     /// The contents of a restarted node's disk must agree with the committed entries.

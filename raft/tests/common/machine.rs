@@ -8,7 +8,7 @@
 use super::checks::Checks;
 use raftkv_raft::{
     Actions, AppendOutcome, Body, Config, Entry, EntryKind, Event, HardState, InstallSnapshot, Instant, LogIndex,
-    LogMark, LogPosition, LogRange, Membership, Message, Node, NodeId, Persist, RepairId, Restored, Term,
+    LogMark, LogPosition, LogRange, Membership, Message, Node, NodeId, Persist, Promise, RepairId, Restored, Term,
 };
 use std::collections::{BTreeMap, VecDeque};
 
@@ -109,6 +109,7 @@ pub enum Write {
 #[derive(Debug, Default)]
 pub struct Orders {
     pub messages: Vec<(NodeId, Message)>,
+    pub promises: Vec<(NodeId, Promise)>,
     /// Numbers of the writes that were started. Writes are counted from 1.
     pub writes: Vec<u64>,
     /// Reports of work that is already finished.
@@ -119,6 +120,7 @@ pub struct Orders {
 #[derive(Debug, Clone)]
 pub struct Machine {
     pub config: Config,
+    pub uses_shortcuts: bool,
     pub node: Option<Node>,
     pub disk: Disk,
     pub life: u64,
@@ -134,6 +136,7 @@ impl Machine {
     pub fn new(config: Config, disk: Disk, now: Instant, seed: u64) -> Machine {
         let mut machine = Machine {
             config,
+            uses_shortcuts: false,
             node: None,
             disk,
             life: 0,
@@ -204,8 +207,9 @@ impl Machine {
         let node = self.node.as_mut().expect("only running nodes are stepped");
         let fetched =
             if let Event::SnapshotFetched { membership, .. } = &event { Some(membership.clone()) } else { None };
+        node.use_shortcuts(self.uses_shortcuts);
         node.step(now, event, actions);
-        let mut orders = Orders::default();
+        let mut orders = Orders { promises: std::iter::from_fn(|| node.next_promise()).collect(), ..Orders::default() };
         let persist = actions.persist.map(|persist| Write::Persist {
             persist,
             entries: node.log().entries(persist.entries).unwrap().cloned().collect(),
@@ -224,7 +228,7 @@ impl Machine {
                     || !matches!(message.body, Body::Vote { .. } | Body::VoteReply { granted: true }),
                 "node {id} votes though it has lost what it had promised"
             );
-            check_promise(id, send.to, &message, &self.disk, node);
+            check_durable(id, send.to, &message, &self.disk, node);
             if let Body::Append { entries, .. } = &mut message.body
                 && !send.entries.is_empty()
             {
@@ -337,7 +341,7 @@ fn read_bounded(disk: &Disk, range: LogRange, bytes_max: usize) -> Vec<Entry> {
 
 /// Checks that no message is sent before the state that it depends on is durable (Raft Figure 2:
 /// persistent state is updated before responding).
-fn check_promise(id: NodeId, to: NodeId, message: &Message, disk: &Disk, node: &Node) {
+fn check_durable(id: NodeId, to: NodeId, message: &Message, disk: &Disk, node: &Node) {
     match &message.body {
         Body::VoteReply { granted: true } => {
             let expected = HardState { term: message.term, vote: Some(to) };

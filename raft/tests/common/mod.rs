@@ -17,7 +17,7 @@ use checks::Checks;
 use machine::{Disk, Machine};
 use raftkv_raft::{
     Actions, Config, Event, Instant, LogIndex, LogPosition, MemberRole, Membership, MembershipChange, Message, NodeId,
-    ProposeError, RepairId, Role,
+    Promise, ProposeError, RepairId, Role,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -66,12 +66,13 @@ impl Weather {
 }
 
 /// A future event.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub enum Coming {
     Deliver {
         from: NodeId,
         message: Message,
     },
+    Promise(Promise),
     /// The oldest pending write is finished, and all writes requested before it.
     Written {
         life: u64,
@@ -160,7 +161,11 @@ impl Cluster {
             let slower = if lease_reads { 0 } else { cluster.dice.below(4) };
             let election_timeout = Duration::from_millis(100 + 100 * slower);
             let config = Config { election_timeout, lease_reads, ..small_config(id) };
-            cluster.machines.insert(id, Machine::new(config, disk, cluster.now, seed));
+            // Members begin to use the shortcuts one by one.
+            let uses_shortcuts = cluster.dice.chance(75);
+            let mut machine = Machine::new(config, disk, cluster.now, seed);
+            machine.uses_shortcuts = uses_shortcuts;
+            cluster.machines.insert(id, machine);
         }
         cluster
     }
@@ -226,6 +231,10 @@ impl Cluster {
         let life = machine.life;
         match coming {
             Coming::Deliver { from, message } => self.step(node, Event::Receive { from, message }),
+            Coming::Promise(promise) => {
+                machine.node.iter_mut().for_each(|node| node.on_promise(promise));
+                self.step(node, Event::Wake);
+            }
             Coming::Written { life: of, number } if of == life => {
                 for event in machine.finish_writes(number.saturating_sub(machine.writes_finished)) {
                     self.step(node, event);
@@ -250,7 +259,10 @@ impl Cluster {
         let orders = machine.step(self.now, event, &mut self.actions);
         self.checks.stepped(id, machine, &self.actions);
         for (to, message) in orders.messages {
-            self.transmit(id, to, message);
+            self.transmit(id, to, &Coming::Deliver { from: id, message });
+        }
+        for (to, promise) in orders.promises {
+            self.transmit(id, to, &Coming::Promise(promise));
         }
         let life = self.machines[&id].life;
         for number in orders.writes {
@@ -271,7 +283,7 @@ impl Cluster {
         self.checks.after_step(&self.machines);
     }
 
-    fn transmit(&mut self, from: NodeId, to: NodeId, message: Message) {
+    fn transmit(&mut self, from: NodeId, to: NodeId, delivery: &Coming) {
         if !self.machines.contains_key(&to)
             || self.cut.contains(&(from, to))
             || self.dice.chance(self.weather.loss_percent)
@@ -284,7 +296,7 @@ impl Cluster {
             // restarts.
             let rare = if self.weather.loss_percent > 0 && self.dice.chance(1) { 300_000 } else { 0 };
             let micros = 50 + self.dice.below(self.weather.message_micros_max) + self.dice.below(rare);
-            self.schedule(micros, to, Coming::Deliver { from, message: message.clone() });
+            self.schedule(micros, to, delivery.clone());
         }
     }
 

@@ -3,9 +3,9 @@
 
 #![expect(clippy::print_stdout, reason = "a long exploration reports its progress")]
 
-use super::machine::{Input, Machine};
+use super::machine::{Input, Machine, Mail};
 use super::world::{Bounds, History, Seen, World, check, inputs};
-use raftkv_raft::{Membership, Message, NodeId};
+use raftkv_raft::{MemberRole, Membership, MembershipChange, NodeId};
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
@@ -51,8 +51,8 @@ impl fmt::Display for Counterexample {
 struct Tables {
     machines: Vec<Machine>,
     by_print: HashMap<u128, u32>,
-    messages: Vec<Message>,
-    by_message: HashMap<Message, u32>,
+    messages: Vec<Mail>,
+    by_message: HashMap<Mail, u32>,
     inputs: Vec<Input>,
     by_input: HashMap<Input, u32>,
     /// The input that is a message (second) of a sender (first).
@@ -66,15 +66,15 @@ struct Tables {
 type Step = (u32, Vec<(u8, u32)>);
 
 impl Tables {
-    fn machine(&mut self, machine: Machine) -> u32 {
-        let print = fingerprint(&machine.print());
+    fn machine(&mut self, machine: Machine, bounds: &Bounds) -> u32 {
+        let print = fingerprint(&machine.print(bounds.reads > 0));
         *self.by_print.entry(print).or_insert_with(|| {
             self.machines.push(machine);
             u32::try_from(self.machines.len() - 1).unwrap()
         })
     }
 
-    fn message(&mut self, message: Message) -> u32 {
+    fn message(&mut self, message: Mail) -> u32 {
         *self.by_message.entry(message.clone()).or_insert_with(|| {
             self.messages.push(message);
             u32::try_from(self.messages.len() - 1).unwrap()
@@ -107,7 +107,7 @@ impl Tables {
         let (next, sent) = before.after(&self.inputs[input as usize], bounds.disk);
         let sent: Vec<(u8, u32)> =
             sent.into_iter().map(|(to, message)| (u8::try_from(to.0).unwrap(), self.message(message))).collect();
-        let next = self.machine(next);
+        let next = self.machine(next, bounds);
         self.steps.insert(key, (next, sent.clone()));
         (next, sent)
     }
@@ -140,9 +140,13 @@ fn fingerprint(value: &impl Hash) -> u128 {
 
 /// Explores every state within the bounds.
 pub(crate) fn explore(bounds: Bounds) -> Result<Explored, Counterexample> {
-    let voters = Membership::new((1..=bounds.voters).map(NodeId));
+    let mut voters = Membership::new((1..=bounds.voters).map(NodeId));
+    if bounds.has_learner {
+        let change = MembershipChange { roles: vec![(NodeId(3), MemberRole::Learner)], context: None };
+        voters = voters.changed(&change).unwrap();
+    }
     let mut tables = Tables::default();
-    let machines = [1, 2, 3].map(|id| tables.machine(Machine::new(NodeId(id), &voters)));
+    let machines = [1, 2, 3].map(|id| tables.machine(Machine::new(NodeId(id), &voters, bounds.shortcuts), &bounds));
     let start = World {
         machines,
         mail: Vec::new(),
@@ -151,6 +155,9 @@ pub(crate) fn explore(bounds: Bounds) -> Result<Explored, Counterexample> {
         proposals: bounds.proposals,
         crashes: bounds.crashes,
         duplicates: bounds.duplicates,
+        reads: bounds.reads,
+        transfers: bounds.transfers,
+        losses: bounds.losses,
         changed: false,
         history: History::default(),
     };
@@ -203,6 +210,12 @@ impl Explorer {
                     Input::Propose => next.proposals -= 1,
                     Input::Change(_) => next.changed = true,
                     Input::Crash(_) => next.crashes -= 1,
+                    Input::Transfer => next.transfers -= 1,
+                    Input::LoseDisk => next.losses -= 1,
+                    Input::Read(token) => {
+                        next.reads -= 1;
+                        next.history.begin_read(*token);
+                    }
                     Input::Receive(..) | Input::Written => {}
                 }
                 let input = self.tables.input(input);
@@ -228,7 +241,9 @@ impl Explorer {
         };
         next.machines[place] = after;
         for (to, message) in &sent {
-            next.send((id, *to, *message), self.bounds.link);
+            // Promises have links of their own, or each would displace the append before it. Their sender does not matter.
+            let is_promise = matches!(self.tables.messages[*message as usize], Mail::Promise(_));
+            next.send((if is_promise { 0 } else { id }, *to, *message), self.bounds.link);
         }
         let seen = &mut self.explored.seen;
         let (was, machine) = (&self.tables.machines[before as usize], &self.tables.machines[after as usize]);
@@ -240,7 +255,7 @@ impl Explorer {
                 *seen.entry("crashed with a write under way").or_default() += 1;
             }
         }
-        let sent: Vec<(NodeId, Message)> = sent
+        let sent: Vec<(NodeId, Mail)> = sent
             .iter()
             .map(|(to, message)| (NodeId(u64::from(*to)), self.tables.messages[*message as usize].clone()))
             .collect();
@@ -276,11 +291,15 @@ impl Explorer {
 
 fn describe(input: &Input) -> String {
     match input {
-        Input::Receive(from, message) => format!("receives from {from}: {message:?}"),
+        Input::Receive(from, Mail::Message(message)) => format!("receives from {from}: {message:?}"),
+        Input::Receive(_, Mail::Promise(promise)) => format!("receives {promise:?}"),
         Input::Timeout => "its election timeout passes".to_owned(),
         Input::Heartbeat => "a heartbeat interval passes".to_owned(),
         Input::Propose => "is asked to propose".to_owned(),
         Input::Change(change) => format!("is asked to change the membership: {change:?}"),
+        Input::Read(token) => format!("begins read {token}"),
+        Input::Transfer => "is asked to transfer leadership".to_owned(),
+        Input::LoseDisk => "loses its disk; starts again".to_owned(),
         Input::Written => "a write is done".to_owned(),
         Input::Crash(kept) => format!("crashes; {kept} of the writes under way are on the disk; starts again"),
     }

@@ -9,7 +9,8 @@
 use super::world::DiskBehaviour;
 use crate::common::machine::{self, Disk};
 use raftkv_raft::{
-    Actions, Config, Entry, Event, Instant, MemberRole, Membership, MembershipChange, Message, NodeId, Status,
+    Actions, Config, Entry, Event, Instant, MemberRole, Membership, MembershipChange, Message, NodeId, Promise,
+    ReadReady, RepairId, Status,
 };
 use std::collections::VecDeque;
 use std::fmt::Write;
@@ -27,18 +28,32 @@ pub(crate) struct Machine {
     /// A crash can return to any of these states.
     unsynced: VecDeque<Disk>,
     pub(crate) applied: Vec<Entry>,
+    /// The reads that have got their index in the last step.
+    pub(crate) reads: Vec<ReadReady>,
+}
+
+/// What one node sends to another.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) enum Mail {
+    Message(Message),
+    Promise(Promise),
 }
 
 /// An event for a machine.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Input {
-    Receive(NodeId, Message),
+    Receive(NodeId, Mail),
     /// More than its election timeout passes.
     Timeout,
     /// A heartbeat interval passes.
     Heartbeat,
     Propose,
     Change(super::world::Change),
+    /// A read with this token begins.
+    Read(u8),
+    Transfer,
+    /// The process ends, and starts again with an empty disk, which it notices.
+    LoseDisk,
     /// The oldest pending write finishes.
     Written,
     /// The process ends and starts again. This many of its pending writes are on the disk.
@@ -46,16 +61,17 @@ pub(crate) enum Input {
 }
 
 /// The messages sent by a step.
-pub(crate) type Sent = Vec<(NodeId, Message)>;
+pub(crate) type Sent = Vec<(NodeId, Mail)>;
 
 impl Machine {
-    pub(crate) fn new(id: NodeId, voters: &Membership) -> Machine {
+    pub(crate) fn new(id: NodeId, voters: &Membership, uses_shortcuts: bool) -> Machine {
         let config = Config { election_timeout: TIMEOUT, heartbeat_interval: HEARTBEAT, ..Config::new(id) };
-        let known = if voters.voters().contains(&id) { voters.clone() } else { Membership::default() };
+        let known = if voters.contains(id) { voters.clone() } else { Membership::default() };
         let mut inner = machine::Machine::new(config, Disk::new(known), Instant::ORIGIN, id.0);
         // A node that joins later starts without a membership, and restarts with the initial voters.
         inner.disk = Disk::new(voters.clone());
-        Machine { inner, now: Instant::ORIGIN, unsynced: VecDeque::new(), applied: Vec::new() }
+        inner.uses_shortcuts = uses_shortcuts;
+        Machine { inner, now: Instant::ORIGIN, unsynced: VecDeque::new(), applied: Vec::new(), reads: Vec::new() }
     }
 
     pub(crate) fn status(&self) -> Status<'_> {
@@ -77,9 +93,21 @@ impl Machine {
 
     /// Returns the state after `input`, and the messages sent.
     pub(crate) fn after(&self, input: &Input, disk: DiskBehaviour) -> (Machine, Sent) {
-        let mut next = self.clone();
+        let mut next = Machine { reads: Vec::new(), ..self.clone() };
         let event = match input {
-            Input::Receive(from, message) => Event::Receive { from: *from, message: message.clone() },
+            Input::Receive(from, Mail::Message(message)) => Event::Receive { from: *from, message: message.clone() },
+            Input::Receive(_, Mail::Promise(promise)) => {
+                next.inner.node.iter_mut().for_each(|node| node.on_promise(*promise));
+                Event::Wake
+            }
+            Input::Read(token) => Event::Read { token: (*token).into() },
+            Input::Transfer => Event::TransferLeadership { target: None },
+            Input::LoseDisk => {
+                next.inner.crash(0);
+                next.inner.disk = Disk { repair: Some(RepairId(1)), ..next.inner.disk.wiped() };
+                next.restart();
+                return (next, Vec::new());
+            }
             Input::Timeout => {
                 next.now = next.now + 3 * TIMEOUT;
                 Event::Wake
@@ -111,7 +139,9 @@ impl Machine {
         let mut sent = Vec::new();
         while let Some(event) = events.pop_front() {
             let orders = self.inner.step(self.now, event, &mut actions);
-            sent.extend(orders.messages);
+            sent.extend(orders.messages.into_iter().map(|(to, message)| (to, Mail::Message(message))));
+            sent.extend(orders.promises.into_iter().map(|(to, promise)| (to, Mail::Promise(promise))));
+            self.reads.extend(&actions.reads);
             events.extend(self.inner.finish_apply(|entry| self.applied.push(entry.clone())));
             events.extend(orders.events);
             if disk == DiskBehaviour::Lies && !orders.writes.is_empty() {
@@ -132,21 +162,27 @@ impl Machine {
         if disk == DiskBehaviour::ForgetsVotes {
             self.inner.disk.hard_state.vote = None;
         }
+        self.restart();
+    }
+
+    fn restart(&mut self) {
         self.now = self.now + 3 * TIMEOUT;
-        self.inner.start(self.now, self.inner.config.id.0);
+        // Each run numbers its read requests differently. A node crashes only once in a configuration with reads.
+        self.inner.start(self.now, self.inner.config.id.0 + 3);
         // The state machine is never flushed, so it applies the whole log again.
         self.applied.clear();
     }
 
     /// Returns the text that identifies this state: see the module.
-    pub(crate) fn print(&self) -> String {
+    pub(crate) fn print(&self, has_reads: bool) -> String {
         let machine::Machine { node, disk, writes, .. } = &self.inner;
-        relative(&format!("{node:?} {disk:?} {writes:?} {:?} {:?}", self.unsynced, self.applied), self.now)
+        let Machine { unsynced, applied, reads, .. } = self;
+        relative(&format!("{node:?} {disk:?} {writes:?} {unsynced:?} {applied:?} {reads:?}"), self.now, has_reads)
     }
 }
 
 /// Replaces instants by their distance from `now`, and omits random numbers and counters.
-fn relative(text: &str, now: Instant) -> String {
+fn relative(text: &str, now: Instant, has_reads: bool) -> String {
     const INSTANT: &str = "Instant { nanos: ";
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
@@ -164,7 +200,8 @@ fn relative(text: &str, now: Instant) -> String {
         }
     }
     out.push_str(rest);
-    for counter in ["Random { state: ", "request: ", "version: "] {
+    // The numbers of read requests matter only if there are reads, and would otherwise tell a node's runs apart.
+    for counter in ["Random { state: ", "version: "].into_iter().chain((!has_reads).then_some("request: ")) {
         let mut from = 0;
         while let Some(at) = out[from..].find(counter) {
             let start = from + at + counter.len();

@@ -1,7 +1,7 @@
 //! A group of machines, the messages in transit, the remaining bounds, and the rules that must
 //! always hold.
 
-use super::machine::{Input, Machine};
+use super::machine::{Input, Machine, Mail};
 use raftkv_raft::{Body, Entry, Message, NodeId, Role};
 use std::collections::BTreeMap;
 
@@ -30,12 +30,20 @@ pub(crate) enum DiskBehaviour {
 pub(crate) struct Bounds {
     /// Voters at the beginning, of three nodes.
     pub(crate) voters: u64,
+    /// Whether node 3 begins as a learner.
+    pub(crate) has_learner: bool,
+    /// Whether the nodes use the shortcuts for reads and commits.
+    pub(crate) shortcuts: bool,
     /// Election timeouts, of all nodes together. Bounds the terms.
     pub(crate) timeouts: u8,
     /// Heartbeats of leaders, except those that an answer triggers.
     pub(crate) heartbeats: u8,
     pub(crate) proposals: u8,
     pub(crate) crashes: u8,
+    pub(crate) reads: u8,
+    pub(crate) transfers: u8,
+    /// Lost disks.
+    pub(crate) losses: u8,
     /// Messages in transit on one link, in any order. One more, and the oldest is lost.
     pub(crate) link: usize,
     /// Messages that arrive twice.
@@ -55,6 +63,10 @@ pub(crate) struct World {
     pub(crate) heartbeats: u8,
     pub(crate) proposals: u8,
     pub(crate) crashes: u8,
+    pub(crate) reads: u8,
+    pub(crate) transfers: u8,
+    /// Lost disks.
+    pub(crate) losses: u8,
     pub(crate) duplicates: u8,
     pub(crate) changed: bool,
     pub(crate) history: History,
@@ -86,18 +98,24 @@ pub(crate) struct History {
     votes: BTreeMap<(u8, u64), u8>,
     /// The entry that was first applied at each index, on any node.
     committed: Vec<Entry>,
+    /// How many entries had been applied when each pending read began.
+    reads: BTreeMap<u64, usize>,
 }
 
 /// Events that an exploration must have covered to show anything.
 pub(crate) type Seen = BTreeMap<&'static str, u64>;
 
 impl History {
+    pub(crate) fn begin_read(&mut self, token: u8) {
+        self.reads.insert(token.into(), self.committed.len());
+    }
+
     /// Records the results of one step of `machine`. Returns the rule that it breaks, if any.
     pub(crate) fn take_in(
         &mut self,
         before: &Machine,
         machine: &Machine,
-        sent: &[(NodeId, Message)],
+        sent: &[(NodeId, Mail)],
         seen: &mut Seen,
     ) -> Result<(), String> {
         let (was, status) = (before.status(), machine.status());
@@ -105,7 +123,7 @@ impl History {
         let id = status.id;
         let own = u8::try_from(id.0).unwrap();
         for (to, message) in sent {
-            if let Body::VoteReply { granted: true } = message.body {
+            if let Mail::Message(message @ Message { body: Body::VoteReply { granted: true }, .. }) = message {
                 let candidate = u8::try_from(to.0).unwrap();
                 let known = *self.votes.entry((own, message.term.0)).or_insert(candidate);
                 if known != candidate {
@@ -147,6 +165,17 @@ impl History {
                 None => return Err(format!("node {id} applies entry {} after a gap", entry.index)),
             }
         }
+        for read in &machine.reads {
+            let applied = self.reads.remove(&read.token).ok_or_else(|| format!("node {id} completes a read twice"))?;
+            if read.index.0 < applied as u64 {
+                return Err(format!("node {id} reads at {}, but {applied} was applied before the read", read.index));
+            }
+            let reader = if status.role == Role::Leader { "a leader reads" } else { "a follower reads" };
+            *seen.entry(reader).or_default() += 1;
+        }
+        if status.repair.is_some() && !log.is_empty() {
+            *seen.entry("a node under repair follows").or_default() += 1;
+        }
         let changed = was.membership != status.membership && !status.membership.is_joint();
         if changed && status.membership == status.membership_committed {
             *seen.entry("membership changed").or_default() += 1;
@@ -175,12 +204,19 @@ pub(crate) fn check(machines: [&Machine; 3], history: &History, seen: &mut Seen)
     if machines.iter().filter(|machine| leads(machine)).count() > 1 {
         *seen.entry("two leaders, of different terms").or_default() += 1;
     }
+    for leader in machines.into_iter().filter(leads).map(Machine::status).filter(|it| it.term.0 == 1) {
+        // In a later term, a follower may know more from an earlier leader.
+        if machines.map(Machine::status).iter().any(|it| it.term.0 == 1 && it.commit > leader.commit) {
+            *seen.entry("a follower commits first").or_default() += 1;
+        }
+    }
     // Committed entries are on the disks of a quorum of the members that decide.
     let newest = machines.iter().max_by_key(|machine| machine.status().commit).expect("three machines");
     let membership = newest.status().membership_committed;
     let holds = |id: NodeId| {
         let disk = machines[usize::try_from(id.0 - 1).unwrap()].durable();
-        history.committed.iter().all(|entry| disk.term(entry.index) == Some(entry.term))
+        // A lost disk may have been a part of the quorum.
+        disk.repair.is_some() || history.committed.iter().all(|entry| disk.term(entry.index) == Some(entry.term))
     };
     if !membership.is_joint()
         && !membership.is_empty()
@@ -217,6 +253,15 @@ pub(crate) fn inputs(world: &World, machine: &Machine, bounds: &Bounds) -> Vec<I
     }
     if let Some(change) = bounds.change.filter(|_| !world.changed && leads) {
         inputs.push(Input::Change(change));
+    }
+    if world.reads > 0 && status.leader.is_some() {
+        inputs.push(Input::Read(world.reads));
+    }
+    if world.transfers > 0 && leads {
+        inputs.push(Input::Transfer);
+    }
+    if world.losses > 0 && status.term.0 > 0 {
+        inputs.push(Input::LoseDisk);
     }
     if machine.writes_under_way() > 0 {
         inputs.push(Input::Written);

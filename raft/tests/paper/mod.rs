@@ -11,6 +11,7 @@ mod limits;
 mod membership;
 mod reads;
 mod replication;
+mod shortcuts;
 mod snapshots;
 
 use crate::common::rig::{HEARTBEAT, Rig, TIMEOUT, entries, position};
