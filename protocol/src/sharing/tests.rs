@@ -221,6 +221,15 @@ fn a_caller_that_stops_waiting_passes_its_turn_on_and_leaves_nothing_behind() {
 }
 
 #[test]
+fn a_reservation_that_shrinks_serves_a_waiter() {
+    let account = caller(&ledger(), "a", 1, 1);
+    let mut held = account.try_take(Events, 16 * MIB).unwrap();
+    let mut waiting = wait(&account, Events, MIB);
+    held.resize(15 * MIB);
+    assert!(poll(&mut waiting).is_some());
+}
+
+#[test]
 fn requests_wait_only_while_their_buffers_have_memory() {
     let ledger = ledger();
     let _all = ledger.account(None).charge(Requests, 24 * MIB);

@@ -253,6 +253,23 @@ fn a_modest_caller_gets_what_it_asks_for_and_a_flood_at_least_half_of_an_equal_s
 }
 
 #[test]
+fn the_connections_of_one_program_get_at_least_half_of_an_equal_share_each() {
+    for_each_seed(|random, cluster| {
+        let count = random.random_range(2..6);
+        let flood = |bytes| Caller {
+            name: 1,
+            bytes,
+            hidden: 0,
+            load: Load::Pipeline(u32::try_from(2_000_000 / bytes).unwrap()),
+        };
+        let callers: Vec<_> = (0..count).map(|_| flood(*[2_000, 30_000, 200_000].choose(random).unwrap())).collect();
+        for outcome in cluster.run(&callers) {
+            assert!(outcome.work >= cluster.capacity() / count / 2, "{} in {cluster:?} {callers:?}", outcome.work);
+        }
+    });
+}
+
+#[test]
 fn a_light_caller_waits_for_the_window_and_one_large_write_and_costs_a_flood_nothing() {
     for_each_seed(|random, cluster| {
         // A larger write would take most of a client's timeout by itself.
@@ -314,11 +331,15 @@ fn below_saturation_no_write_waits_even_if_commits_are_late() {
 
 #[test]
 fn separate_locks_take_one_commit_each() {
-    let cluster = Cluster { rate: 30_000_000, commit: 100_000, hiccup: 0 };
-    for load in [Load::Pipeline(500), Load::Connections(500)] {
-        let outcomes = cluster.run(&[Caller { name: 0, bytes: 100, hidden: 500, load }]);
-        assert!(outcomes[0].latency(100) < cluster.commit * 5 / 4, "{load:?}");
-    }
+    for_each_seed(|random, cluster| {
+        let count = random.random_range(100..500);
+        let load = *[Load::Pipeline(count), Load::Connections(count)].choose(random).unwrap();
+        let locks = Caller { name: 0, bytes: 100, hidden: 500, load };
+        // A cluster that cannot apply all of them within one commit stays busy instead.
+        let possible = cluster.commit.max(cluster.time_for(locks.work() * u64::from(count)));
+        let latency = cluster.run(&[locks])[0].latency(50);
+        assert!(latency < possible * 5 / 4, "{latency} in {cluster:?} {load:?}");
+    });
 }
 
 #[test]
