@@ -32,12 +32,14 @@ impl World {
     /// Whether the nodes accepted by `counts`, with intact disks, are a quorum of every membership
     /// that may be in effect.
     pub(crate) fn has_intact_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {
-        self.memberships().iter().all(|membership| {
-            membership.has_quorum(|id| {
-                let node = &self.nodes[crate::world::node::index_of(id)];
-                // A node has left only if a membership without it is committed.
-                node.presence == Presence::Removed || (counts(id) && !node.damage.lost)
-            })
+        self.memberships().iter().all(|membership| self.is_intact_quorum(membership, &counts))
+    }
+
+    pub(super) fn is_intact_quorum(&self, membership: &raft::Membership, counts: impl Fn(NodeId) -> bool) -> bool {
+        membership.has_quorum(|id| {
+            let node = &self.nodes[crate::world::node::index_of(id)];
+            // A node has left only if a membership without it is committed.
+            node.presence == Presence::Removed || (counts(id) && !node.damage.lost)
         })
     }
 

@@ -30,7 +30,7 @@ impl World {
         memberships
     }
 
-    fn memberships_in_logs(&self) -> Vec<Membership> {
+    pub(super) fn memberships_in_logs(&self) -> Vec<Membership> {
         let mut memberships = self.checks.memberships();
         for node in &self.nodes {
             let Some(process) = &node.process else { continue };

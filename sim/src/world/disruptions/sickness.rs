@@ -271,7 +271,9 @@ impl World {
 
     fn set_state_aside(&mut self, node: usize) {
         let id = self.nodes[node].id;
-        assert!(self.has_intact_quorum(|other| other != id), "node {id}: its repair gives up the majority");
+        // A member that was demoted for its own repair votes again only when it is intact.
+        let has_quorum = |membership: &_| self.is_intact_quorum(membership, |other| other != id);
+        assert!(self.memberships_in_logs().iter().all(has_quorum), "node {id}: its repair gives up the majority");
         let episode = self.episode.as_mut().expect("only an episode damages a state");
         assert!(
             episode.scrub.is_some_and(|(source, _)| !episode.rotten.contains(&source)),

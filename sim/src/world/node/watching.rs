@@ -276,8 +276,10 @@ impl World {
             self.counters.count("watch: an invalid progress notification was withheld");
         }
         let is_slow = self.watchers[id.0].is_slow && self.phase == Phase::Faulty && self.random.chance(300);
-        let (least, most) = if is_slow { SLOW_CONSUMER_TIME } else { CONSUMER_TIME };
-        self.random.latency(least, most) * self.nodes[node].slowness
+        // A slow node does not multiply the time of a slow client, which would then outlast the run.
+        let ((least, most), factor) =
+            if is_slow { (SLOW_CONSUMER_TIME, 1) } else { (CONSUMER_TIME, self.nodes[node].slowness) };
+        self.random.latency(least, most) * factor
     }
 
     /// Answers a request for the progress of all watches, or sometimes makes a new request.
