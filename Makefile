@@ -187,7 +187,7 @@ sim: toolchain ## Simulate SEEDS seeds from SEED or a random seed; SEED alone tr
 	cargo build --locked --release --workspace --bin raftkv-sim
 	$(CARGO_TARGET_DIR)/release/raftkv-sim $(if $(SEED),--seed $(SEED)) $(if $(and $(SEED),$(filter file default,$(origin SEEDS))),--trace,--seeds $(SEEDS))
 
-model: toolchain ## Explore every state of small Raft groups (about 15 min, up to 12 GiB)
+model: toolchain ## Explore every state of small Raft groups (many minutes, up to 12 GiB)
 	FULL_TESTS=1 cargo test --locked --release -p raftkv-raft --test integration -- --include-ignored --nocapture --test-threads 1 model::
 
 fuzz: toolchain ## Fuzz each parser, or those in TARGETS, for MINUTES minutes
