@@ -103,8 +103,9 @@ impl<H: Host> Driver<H> {
         let bytes = command.bytes_len();
         // An entry is applied as a whole, so the values of all its commands are in memory together.
         let values_in_memory = self.batch_values_in_memory.saturating_add(command.values_in_memory());
-        let is_full =
-            self.batch.bytes_len() + bytes > self.sizes.entry_bytes_max || values_in_memory > VALUES_IN_MEMORY_MAX;
+        let is_full = self.batch.bytes_len() + bytes > self.sizes.entry_bytes_max
+            || values_in_memory > VALUES_IN_MEMORY_MAX
+            || !self.scheduler.may_share_entry(self.batch_cost, cost);
         if is_full && !self.batch.is_empty() {
             self.propose_batch(now);
         }

@@ -149,6 +149,14 @@ impl<T> Scheduler<T> {
         Some(self.admit(now, demand, write, Cost { in_window: weight, ..Cost::default() }))
     }
 
+    /// Whether an admitted write may join the entry that is being collected.
+    ///
+    /// An entry is sent, synced and applied as a whole. If the whole window were one entry, the links would be idle
+    /// during each commit.
+    pub(crate) fn may_share_entry(&self, collected: Cost, write: Cost) -> bool {
+        collected.weight() + write.weight() <= self.window.size() / 4
+    }
+
     /// Records that writes were applied, and their work beyond their sizes.
     pub(crate) fn finish(&mut self, now: Instant, cost: Cost, work: u64) {
         self.cancel(cost);

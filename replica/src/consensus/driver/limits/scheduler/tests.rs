@@ -56,7 +56,7 @@ type Write = (usize, u64);
 
 enum Event {
     Send(usize),
-    Applied(Admitted<Write>),
+    Applied(Vec<Admitted<Write>>),
     Tick,
 }
 
@@ -67,6 +67,9 @@ struct Run<'a> {
     events: BTreeMap<(u64, u32), Event>,
     sequence: u32,
     now: u64,
+    /// The writes of the next entry.
+    batch: Vec<Admitted<Write>>,
+    batch_cost: Cost,
     busy_until: u64,
     round_trips: VecDeque<u64>,
     outcomes: Vec<Outcome>,
@@ -100,6 +103,8 @@ impl Cluster {
             events: BTreeMap::new(),
             sequence: 0,
             now: 0,
+            batch: Vec::new(),
+            batch_cost: Cost::default(),
             busy_until: 0,
             round_trips: VecDeque::new(),
             outcomes: vec![Outcome::default(); callers.len()],
@@ -112,6 +117,10 @@ impl Cluster {
         while let Some(((now, _), event)) = run.events.pop_first() {
             run.now = now;
             run.handle(event);
+            // As in the driver, the writes of one moment share an entry.
+            if run.events.first_key_value().is_none_or(|((next, _), _)| *next > now) {
+                run.propose();
+            }
         }
         let Cost { known, in_window, passed, .. } = run.scheduler.in_log;
         assert_eq!([known, in_window, passed, run.scheduler.queue.weight()], [0; 4], "everything was subtracted");
@@ -158,15 +167,20 @@ impl Run<'_> {
         let now = Instant::ORIGIN + Duration::from_micros(self.now);
         match event {
             Event::Send(position) => self.send(now, position),
-            Event::Applied(Admitted { write: (position, sent), cost, correction }) => {
-                let caller = self.callers[position];
-                correction.inspect(|it| it.record(caller.hidden));
-                self.scheduler.finish(now, cost, caller.hidden);
-                self.count(position, |outcome| outcome.work += caller.work());
-                if sent >= TIMES.0 {
-                    self.outcomes[position].latencies.push(self.now - sent);
+            Event::Applied(entry) => {
+                let (mut total, mut hidden) = (Cost::default(), 0);
+                for Admitted { write: (position, sent), cost, correction } in entry {
+                    let caller = self.callers[position];
+                    correction.inspect(|it| it.record(caller.hidden));
+                    total += cost;
+                    hidden += caller.hidden;
+                    self.count(position, |outcome| outcome.work += caller.work());
+                    if sent >= TIMES.0 {
+                        self.outcomes[position].latencies.push(self.now - sent);
+                    }
+                    self.repeat(position, 0);
                 }
-                self.repeat(position, 0);
+                self.scheduler.finish(now, total, hidden);
             }
             Event::Tick => {
                 // A probe waits behind the entries on the link, and the shortest of ten round trips counts.
@@ -203,8 +217,21 @@ impl Run<'_> {
     }
 
     fn append(&mut self, admitted: Admitted<Write>) {
-        self.busy_until = self.busy_until.max(self.now) + self.cluster.time_for(self.callers[admitted.write.0].work());
-        self.at(self.busy_until + self.cluster.commit, Event::Applied(admitted));
+        if !self.scheduler.may_share_entry(self.batch_cost, admitted.cost) {
+            self.propose();
+        }
+        self.batch_cost += admitted.cost;
+        self.batch.push(admitted);
+    }
+
+    fn propose(&mut self) {
+        let entry = std::mem::take(&mut self.batch);
+        self.batch_cost = Cost::default();
+        if !entry.is_empty() {
+            let work = entry.iter().map(|it| self.callers[it.write.0].work()).sum();
+            self.busy_until = self.busy_until.max(self.now) + self.cluster.time_for(work);
+            self.at(self.busy_until + self.cluster.commit, Event::Applied(entry));
+        }
     }
 
     fn refuse(&mut self, position: usize) {
@@ -287,6 +314,15 @@ fn a_light_caller_waits_for_the_window_and_one_large_write_and_costs_a_flood_not
     });
 }
 
+#[test]
+fn a_flood_keeps_a_long_link_busy() {
+    for commit in [4_000, 23_000, 100_000] {
+        let cluster = Cluster { rate: 6_000_000, commit, hiccup: 0 };
+        let work = cluster.run(&[Caller { name: 1, bytes: 16_000, hidden: 0, load: Load::Pipeline(200) }])[0].work;
+        assert!(work >= cluster.capacity() * 95 / 100, "{work} in {cluster:?}");
+    }
+}
+
 /// More would overflow the queue of the link, and the loss would leave one follower behind.
 #[test]
 fn a_narrow_link_gets_a_narrow_window() {
@@ -335,8 +371,8 @@ fn separate_locks_take_one_commit_each() {
         let count = random.random_range(100..500);
         let load = *[Load::Pipeline(count), Load::Connections(count)].choose(random).unwrap();
         let locks = Caller { name: 0, bytes: 100, hidden: 500, load };
-        // A cluster that cannot apply all of them within one commit stays busy instead.
-        let possible = cluster.commit.max(cluster.time_for(locks.work() * u64::from(count)));
+        // Each lock may also wait while the cluster works on all the others.
+        let possible = cluster.commit + cluster.time_for(locks.work() * u64::from(count));
         let latency = cluster.run(&[locks])[0].latency(50);
         assert!(latency < possible * 5 / 4, "{latency} in {cluster:?} {load:?}");
     });
