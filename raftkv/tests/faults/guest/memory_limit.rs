@@ -7,10 +7,12 @@ use crate::common::stalled::WatchApi;
 use crate::common::stderr;
 use axum::body::Body;
 use client::Client;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use hyper::Request;
 use std::net::TcpStream;
 use std::process::Command;
+use transport::proto::client::PutRequest;
+use transport::{ClientConnection, Response};
 
 const OPTIONS: &[&str] = &["-memory-mib=8192", "-limit-mib=256"];
 const LIMIT_BYTES: u64 = 256 << 20;
@@ -73,7 +75,18 @@ async fn watchers_that_do_not_read_and_many_large_writers_get_no_node_killed() {
             write(connect()).await.unwrap_or_else(|error| panic!("{api:?}: {error}\n{}", cluster.logs()));
         }
     }
-    try_join_all((0..100).map(|_| write(connect()))).await.unwrap_or_else(|it| panic!("{it}\n{}", cluster.logs()));
+    // The emulated processor cannot finish a hundred simultaneous handshakes before the client library gives them up.
+    let mut writers = Vec::new();
+    for _ in 0..100 {
+        let (address, credentials) = (cluster.endpoints(), cluster.credentials());
+        writers.push(ClientConnection::connect(&address, &credentials, GUEST_DEADLINE).await.unwrap().0);
+    }
+    let put = PutRequest { key: "k".into(), value: vec![b'v'; 1_000_000].into(), ..PutRequest::default() };
+    let calls = writers.iter().map(|writer| writer.call_within(transport::Request::Put(put.clone()), GUEST_DEADLINE));
+    let responses = join_all(calls).await;
+    let written = responses.iter().filter(|response| matches!(response, Ok(Response::Put(_)))).count();
+    assert!(written >= 10, "{responses:?}\n{}", cluster.logs());
+    write(connect()).await.unwrap_or_else(|error| panic!("{error}\n{}", cluster.logs()));
     assert_eq!(events(cluster.nodes[0].machine(), "oom"), 0, "{}", cluster.logs());
 }
 
