@@ -191,13 +191,7 @@ impl EtcdService {
         let call = self.metrics.as_ref().and_then(|metrics| metrics.start(head, &mut body));
         let answer = async {
             let needs_leader = self.check_leader(&head.headers).await?;
-            let api = |ticket| EtcdApi {
-                shared: self.clone(),
-                ticket,
-                is_plaintext: link.is_plaintext,
-                needs_leader,
-                priority: link.priority.clone(),
-            };
+            let api = |ticket| EtcdApi { shared: self.clone(), ticket, is_plaintext: link.is_plaintext, needs_leader };
             let api = match admit().await {
                 // As in etcd, a watch stream still opens and each watch on it is rejected, because client
                 // libraries would reopen a failed stream forever.

@@ -46,7 +46,6 @@ pub(super) use json::{JsonAnswer, JsonCalls, refused, with_current_prefix};
 pub(super) use methods::Method;
 pub(crate) use metrics::GrpcMetrics;
 use protocol::internal::Source;
-use watch::priority::WatchPriority;
 
 use crate::config::Configuration;
 use crate::maintenance::diagnostics::Diagnostics;
@@ -91,7 +90,6 @@ pub(crate) struct EtcdService {
 pub(crate) struct ClientLink {
     pub(super) source: Arc<Source>,
     pub(super) is_plaintext: bool,
-    pub(super) priority: Arc<WatchPriority>,
 }
 
 /// The services, for one call that has passed the gate.
@@ -102,7 +100,6 @@ pub(crate) struct EtcdApi {
     is_plaintext: bool,
     /// Whether the client wants an error while this member has no leader.
     needs_leader: bool,
-    priority: Arc<WatchPriority>,
 }
 
 /// The responses of a streaming method.

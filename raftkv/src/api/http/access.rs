@@ -47,7 +47,7 @@ struct Login {
 impl Connection {
     pub(super) fn new(name: Option<Arc<str>>, address: SocketAddr, is_plaintext: bool) -> Connection {
         let source = Arc::new(Source::new(name, Some(address)));
-        let link = ClientLink { source, is_plaintext, priority: Arc::default() };
+        let link = ClientLink { source, is_plaintext };
         let (excess, revoked, has_unnamed_certificate, has_common_name, login, other_source) = Default::default();
         Connection { link, address, excess, revoked, has_unnamed_certificate, has_common_name, login, other_source }
     }

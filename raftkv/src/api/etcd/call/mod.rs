@@ -32,9 +32,6 @@ pub(super) use reply;
 impl EtcdApi {
     /// Executes a request.
     pub(super) async fn call(&self, request: Request) -> Result<Response, Refusal> {
-        // Requests for leases are not paused, because a lease could expire in the meantime.
-        let changes_keys = matches!(request, Request::Put(_) | Request::Delete(_) | Request::Transaction(_));
-        let _write = if changes_keys && request.is_write() { Some(self.priority.begin_write().await) } else { None };
         self.ticket.call(request).await
     }
 

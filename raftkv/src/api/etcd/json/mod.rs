@@ -76,7 +76,7 @@ impl JsonCalls {
         let encode = |message: &DynamicMessage| start_message(message.encoded_len(), message);
         let body = read(method, text)?.iter().map(encode).collect::<Result<Vec<_>, _>>()?.concat();
         let (head, ()) = axum::http::Request::post(called.path).body(()).expect("the path is valid").into_parts();
-        let link = ClientLink { source: link.source.clone(), priority: Arc::default(), ..*link };
+        let link = ClientLink { source: link.source.clone(), ..*link };
         let (head, body) =
             self.api.serve(called, &link, &head, body.into(), || ready(Ok(ticket.clone()))).await.into_parts();
         if let Some(status) = Status::from_header_map(&head.headers).filter(|status| status.code() != Code::Ok) {

@@ -19,7 +19,6 @@
 //! one reply.
 
 mod outbox;
-pub(super) mod priority;
 mod responder;
 mod response;
 mod sink;
@@ -66,7 +65,7 @@ impl EtcdApi {
         let ended = self.end_of_stream();
         let requests = self.requests(headers, body);
         let joined_bytes_max = self.request_bytes_max.min(JOINED_BYTES_MAX);
-        let (outbox, responses) = outbox::new(joined_bytes_max, self.priority.clone());
+        let (outbox, responses) = outbox::new(joined_bytes_max);
         let (subtasks, running_watches) = Subtasks::new();
         let stream = WatchStream {
             api: self.clone(),

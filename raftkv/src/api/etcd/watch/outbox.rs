@@ -4,7 +4,6 @@
 //! passes each response through several goroutines. In a busy program it therefore handles only a
 //! few hundred responses per second, however many events they contain.
 
-use super::priority::{Behind, WatchPriority};
 use super::response::{Framing, Response};
 use futures_util::Stream;
 use parking_lot::Mutex;
@@ -13,7 +12,6 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use tokio::time::Instant;
 use tonic::Status;
 
 /// The outbox accepts no further response while it holds this much.
@@ -37,17 +35,14 @@ struct Queue {
     /// The error that follows the responses.
     end: Option<Status>,
     is_closed: bool,
-    priority: Arc<WatchPriority>,
-    /// Set from the moment that the outbox is full until no response is left.
-    behind: Option<Behind>,
     on_response: Option<Waker>,
     on_capacity: Option<Waker>,
     on_close: Option<Waker>,
 }
 
 /// Creates an outbox that joins responses up to this size.
-pub(super) fn new(joined_bytes_max: usize, priority: Arc<WatchPriority>) -> (Outbox, Responses) {
-    let queue = Arc::new(Mutex::new(Queue { joined_bytes_max, priority, ..Queue::default() }));
+pub(super) fn new(joined_bytes_max: usize) -> (Outbox, Responses) {
+    let queue = Arc::new(Mutex::new(Queue { joined_bytes_max, ..Queue::default() }));
     (Outbox(queue.clone()), Responses(queue))
 }
 
@@ -61,7 +56,6 @@ impl Outbox {
                 return Poll::Pending;
             }
             if queue.bytes >= BYTES_MAX {
-                queue.behind.get_or_insert_with(|| queue.priority.fall_behind());
                 queue.on_capacity = Some(context.waker().clone());
                 return Poll::Pending;
             }
@@ -108,7 +102,7 @@ impl Queue {
     }
 
     fn close(&mut self) {
-        (self.is_closed, self.behind) = (true, None);
+        self.is_closed = true;
         wake(&mut self.on_close);
         wake(&mut self.on_response);
     }
@@ -123,17 +117,10 @@ impl Stream for Responses {
             if queue.is_closed {
                 return Poll::Ready(queue.end.take().map(Err));
             }
-            // A sender that has been woken still has a response.
-            if queue.on_capacity.is_none() {
-                queue.behind = None;
-            }
             queue.on_response = Some(context.waker().clone());
             return Poll::Pending;
         };
         queue.bytes -= bytes;
-        if let Some(behind) = &mut queue.behind {
-            behind.renew(Instant::now());
-        }
         queue.on_capacity.iter().for_each(Waker::wake_by_ref);
         Poll::Ready(Some(Ok(response)))
     }
@@ -191,7 +178,7 @@ mod tests {
     }
 
     fn join(queued: &[Summary], bytes_max: usize) -> Vec<Summary> {
-        let (outbox, mut joined) = new(bytes_max, Arc::default());
+        let (outbox, mut joined) = new(bytes_max);
         queued.iter().for_each(|queued| outbox.send(response(queued.clone())).now_or_never().unwrap());
         std::iter::from_fn(|| joined.next().now_or_never()).map(|it| summary(it.unwrap().unwrap())).collect()
     }
@@ -216,22 +203,22 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_is_behind_from_a_full_outbox_until_its_client_has_everything() {
-        let (outbox, mut responses) = new(0, Arc::default());
-        let (send, is_behind) = (|| outbox.send(response(whole(1, 2, &[2]))), || outbox.0.lock().behind.is_some());
+    fn a_full_outbox_accepts_the_next_response_when_its_client_has_read() {
+        let (outbox, mut responses) = new(0);
+        let send = || outbox.send(response(whole(1, 2, &[2])));
         let mut read_all = || std::iter::from_fn(|| responses.next().now_or_never()).count();
         let accepted = std::iter::from_fn(|| send().now_or_never()).count();
         assert!((2..=BYTES_MAX / RESPONSE_BYTES).contains(&accepted));
         let mut waiting = pin!(send());
         assert!(waiting.as_mut().now_or_never().is_none());
-        assert_eq!((read_all(), is_behind()), (accepted, true));
+        assert_eq!(read_all(), accepted);
         assert!(waiting.now_or_never().is_some());
-        assert_eq!((read_all(), is_behind()), (1, false));
+        assert_eq!(read_all(), 1);
     }
 
     #[test]
     fn a_previous_value_that_only_another_watcher_wants_fills_the_outbox_too() {
-        let (outbox, _responses) = new(0, Arc::default());
+        let (outbox, _responses) = new(0);
         let previous = Some(wire::KeyValue { value: vec![0; BYTES_MAX].into(), ..wire::KeyValue::default() });
         let (shared, _) = SharedEvent::new(wire::WatchEvent { previous, ..Default::default() });
         let events = || vec![Event { shared: shared.clone(), with_previous: false, memory: None }];
@@ -241,7 +228,7 @@ mod tests {
 
     #[test]
     fn the_first_error_follows_the_queued_responses_and_nothing_follows_it() {
-        let (outbox, responses) = new(0, Arc::default());
+        let (outbox, responses) = new(0);
         outbox.send(response(whole(1, 2, &[2]))).now_or_never().unwrap();
         ["first", "second"].into_iter().for_each(|text| outbox.end(Status::internal(text)));
         assert!(
