@@ -10,8 +10,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const SETUP_HINT: &str = "raftkv-cli context add NAME --from DIR, or . DIR/env, where DIR is the directory that `raftkv demo` or `raftkv init` wrote";
-/// From this round-trip time on, a command does not wait until its session is closed.
-const DISTANT_ROUND_TRIP: Duration = Duration::from_millis(50);
 /// Enough time to send a request.
 const SENDING_TIME: Duration = Duration::from_millis(5);
 
@@ -35,12 +33,8 @@ pub(crate) async fn close_session(client: &Client, globals: &Globals) {
     if globals.session.is_some() {
         return;
     }
-    if client.round_trip_time().is_some_and(|time| time >= DISTANT_ROUND_TRIP) {
-        // The response says nothing that matters. If the request is lost, the session expires.
-        let _ = tokio::time::timeout(SENDING_TIME, client.close_session()).await;
-    } else {
-        client.close_session().await;
-    }
+    // The response takes a commit, and says nothing that matters. If the request is lost, the session expires.
+    let _ = tokio::time::timeout(SENDING_TIME, client.close_session()).await;
 }
 
 /// Returns a client that writes without a session, so the number of writes in progress is not
