@@ -6,7 +6,9 @@
 
 use super::super::audit::AuditRecord;
 use super::super::error::StateError;
+use crate::format::STATE_FORMAT;
 use crate::payload::{BatchDecoder, BatchItem, Command, DecodeError, InvalidCommand};
+use crate::state::engine::rocks::RocksEngine;
 use raft::{Entry, EntryKind, LogPosition, Membership, MembershipError};
 
 /// One decoded entry.
@@ -25,6 +27,15 @@ pub(crate) struct DecodedRun<'a> {
     pub(super) entries: Vec<DecodedEntry<'a>>,
     pub(super) commands: Vec<Result<BatchItem<'a>, InvalidCommand>>,
     pub(super) payload_bytes: usize,
+}
+
+impl RocksEngine {
+    /// Begins to read the rows that these entries will replace once they are committed. Does not block.
+    #[doc(hidden)]
+    pub fn prepare_for(&self, entries: &[Entry]) {
+        // An entry that cannot be decoded is reported when it is applied.
+        self.announce(|| DecodedRun::decode(entries, STATE_FORMAT).map(|run| run.keys()).unwrap_or_default());
+    }
 }
 
 impl<'a> DecodedRun<'a> {

@@ -10,8 +10,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
 /// The number of reads after which the result is updated.
 const WINDOW_READS: u64 = 256;
-/// A block has 16 sectors or more, so this is about one block for every eight reads.
-const SECTORS_PER_READ_MIN: u64 = 2;
+const SECTORS_PER_BLOCK: u64 = 16;
+/// This is one block for every eight reads.
+const SECTORS_PER_READ_MIN: u64 = SECTORS_PER_BLOCK / 8;
 
 thread_local! {
     /// The kernel's count at this thread's last call of [`DiskReads::record`].
@@ -32,6 +33,16 @@ impl DiskReads {
         let now = getrusage(UsageWho::RUSAGE_THREAD).map_or(0, |usage| u64::try_from(usage.block_reads()).unwrap_or(0));
         let before = SECTORS_BEFORE.replace(Some(now)).unwrap_or(now);
         self.add(reads as u64, now.saturating_sub(before));
+    }
+
+    /// Keeps what the calling thread has read so far out of its next call of [`record`](DiskReads::record).
+    pub(crate) fn ignore_earlier() {
+        SECTORS_BEFORE.set(None);
+    }
+
+    /// Counts `reads` reads and blocks from RocksDB's files, although the page cache may have had them.
+    pub(crate) fn record_blocks(&self, reads: usize, blocks: u64) {
+        self.add(reads as u64, blocks * SECTORS_PER_BLOCK);
     }
 
     /// Whether many of the recent reads went to the disk.

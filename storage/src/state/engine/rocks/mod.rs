@@ -10,7 +10,7 @@ pub(in crate::state) use database::{Database, KeySpan};
 use super::layered::{Layered, LayeredBatch, LayeredCursor, LayeredSnapshot};
 use super::{Engine, EngineError, Table};
 use bytes::Bytes;
-use database::{Access, DatabaseCursor, DatabaseSnapshot};
+use database::{Access, DatabaseCursor, DatabaseSnapshot, counting_misses};
 use parking_lot::Mutex;
 use prefetch::Prefetcher;
 use std::fmt;
@@ -185,6 +185,13 @@ impl RocksEngine {
         self.shared.step_began.lock().map_or(Duration::ZERO, |began| began.elapsed())
     }
 
+    /// Begins to read the rows of `current` with these keys, unless the caches serve nearly all such reads.
+    pub(in crate::state) fn announce<'k>(&self, keys: impl FnOnce() -> Vec<&'k [u8]>) {
+        if self.prefetcher.are_misses_frequent() {
+            self.prefetcher.announce(&keys());
+        }
+    }
+
     pub(in crate::state) fn database(&self) -> &Database {
         self.shared.layered.base()
     }
@@ -206,7 +213,10 @@ impl RocksEngine {
             Some((wake, thread.inspect_err(|error| tracing::warn!(%error, "cannot start the flush thread")).ok()?))
         });
         let for_prefetching = shared.clone();
-        let prefetcher = Prefetcher::new(move |key| drop(for_prefetching.layered.load(Table::Current, key)));
+        let prefetcher = Prefetcher::new(move |key| {
+            let load = || Ok(vec![for_prefetching.layered.load(Table::Current, key)?]);
+            counting_misses(load).map_or(0, |(_, misses)| misses)
+        });
         Ok(RocksEngine { shared, flusher: flusher.flatten(), prefetcher, is_read_only })
     }
 
@@ -270,7 +280,9 @@ impl Engine for RocksEngine {
     }
 
     fn load_many(&self, table: Table, keys: &[&[u8]]) -> Result<Vec<Option<Bytes>>, EngineError> {
-        self.shared.layered.load_many(table, keys)
+        let (rows, misses) = counting_misses(|| self.shared.layered.load_many(table, keys))?;
+        self.prefetcher.record_misses(keys.len(), misses);
+        Ok(rows)
     }
 
     fn prefetch(&self, keys: &[&[u8]]) {

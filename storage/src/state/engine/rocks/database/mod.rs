@@ -425,6 +425,21 @@ fn table_options(table: Table, options: &RocksOptions, cache: &Cache) -> Options
     family
 }
 
+/// Returns the rows that `load` finds, and how many blocks it has missed in the cache. The misses of large rows do
+/// not count, because those are kept out of the cache.
+pub(super) fn counting_misses(
+    load: impl FnOnce() -> Result<Vec<Option<Bytes>>, EngineError>,
+) -> Result<(Vec<Option<Bytes>>, u64), EngineError> {
+    set_perf_stats(PerfStatsLevel::EnableCount);
+    let context = PerfContext::default();
+    let before = context.metric(PerfMetric::BlockReadCount);
+    let rows = load()?;
+    let large = rows.iter().flatten().filter(|row| row.len() >= LARGE_ROW_BYTES).count();
+    let misses = context.metric(PerfMetric::BlockReadCount) - before;
+    let misses = if large > rows.len() / 2 { 0 } else { misses };
+    Ok((rows, misses))
+}
+
 fn clamp_i32(number: u32) -> i32 {
     i32::try_from(number).unwrap_or(i32::MAX)
 }
