@@ -352,14 +352,6 @@ impl Client {
         &self.shared.credentials
     }
 
-    /// Returns the round-trip time to the nearest node that is connected.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn round_trip_time(&self) -> Option<Duration> {
-        let endpoints = self.shared.endpoints.read();
-        endpoints.values().filter_map(|endpoint| Some(endpoint.open().ok()?.connection.round_trip_time())).min()
-    }
-
     pub(crate) fn last_found(&self) -> &LastFound {
         &self.shared.last_found
     }
@@ -642,8 +634,14 @@ async fn keep_learning(learner: Learner) {
         let Some(shared) = learner.shared.upgrade() else { return };
         // After a failure, the list stays unchanged until the next refresh. `status` passes the
         // members to `learn`.
-        if let Err(error) = (Client { shared }).status().await {
-            tracing::debug!(%error, "cannot fetch the member list");
+        let client = Client { shared };
+        match client.status().await {
+            Ok(status) => {
+                if let Some(leader) = status.members.iter().find(|member| Some(member.id) == status.leader) {
+                    client.choose_node_for_writes((leader.id != status.node).then_some(&leader.client_address)).await;
+                }
+            }
+            Err(error) => tracing::debug!(%error, "cannot fetch the member list"),
         }
         pause = LEARN_EVERY;
     }

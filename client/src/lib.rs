@@ -65,8 +65,9 @@
 //!
 //! # Where requests go
 //!
-//! Writes go to the leader. Linearizable reads go to any node, which asks the leader for the read
-//! index. A client keeps reading from the same node for as long as that node responds. Stale reads
+//! Linearizable reads go to any node, which asks the leader for the read index. A client keeps
+//! reading from the same node for as long as that node responds. Writes begin at that node too, which
+//! forwards them. After a second, they go to the leader, unless it is much farther away. Stale reads
 //! go only to the endpoints that the caller configured, in order, because a stale read returns the
 //! state of a specific node.
 //!

@@ -243,7 +243,7 @@ impl Leader {
     /// read is refused.
     pub(crate) fn on_lease_read(&mut self, core: &mut Core, token: u64, actions: &mut Actions) -> bool {
         if self.has_lease(core) {
-            actions.reads.push(ReadReady { token, index: core.commit });
+            actions.reads.push(ReadReady { token, index: self.read_index(core) });
             return true;
         }
         self.on_read(core, token, actions)

@@ -43,7 +43,7 @@ impl Leader {
         let index = core.writes.durable_index();
         // Once an entry of this term is committed, all later entries are of this term too (Raft §5.4.2).
         let may_promise = core.uses_shortcuts && core.knows_commit() && index > core.commit;
-        // A lease read returns the commit index, and only the leader decides when a membership takes effect.
+        // A lease read should not wait for a commit, and only the leader decides when a membership takes effect.
         if !may_promise || core.config.lease_reads || core.configurations.is_pending() {
             return None;
         }

@@ -165,13 +165,11 @@ impl Leader {
         self.send_heartbeat(core, peer, actions);
     }
 
-    /// Sends the commit index to a peer that has no pending appends. Other peers get it with the
+    /// Sends the commit index to a peer that has been sent all entries. Other peers get it with the
     /// next append.
     pub(crate) fn send_commit_index(&mut self, core: &Core, to: NodeId, actions: &mut Actions) {
         let Some(progress) = self.progress(to) else { return };
-        let is_quiet = progress.replication() == Replication::Replicate
-            && progress.is_idle()
-            && progress.next > core.log.last_index();
+        let is_quiet = progress.replication() == Replication::Replicate && progress.next > core.log.last_index();
         if is_quiet && progress.commit_sent < core.commit.min(progress.matched) {
             self.send_heartbeat(core, to, actions);
         }

@@ -4,7 +4,6 @@ use crate::world::World;
 use raft::{LogIndex, LogRange};
 use raftkv_replica::internal::driver::DriverSizes;
 use std::time::Duration;
-use storage::internal::{Command, EncodedCommand};
 
 fn cluster(sizes: DriverSizes) -> (World, usize) {
     let mut world = World::new();
@@ -15,53 +14,14 @@ fn cluster(sizes: DriverSizes) -> (World, usize) {
 }
 
 #[test]
-fn a_batch_waits_for_the_previous_entry_but_not_for_long() {
+fn the_writes_of_one_turn_share_an_entry_and_wait_for_no_earlier_commit() {
     let (mut world, leader) = cluster(DriverSizes::of_server());
     let first = world.nodes[leader].driver.status().log_last.0;
-    let entries = |world: &mut World| {
+    for entries in 1..=3 {
+        let _outcomes = [world.write(leader, "a"), world.write(leader, "b")];
         world.nodes[leader].driver.flush(world.now);
-        world.nodes[leader].driver.status().log_last.0 - first
-    };
-    let mut outcomes = Vec::new();
-    for key in ["a", "b", "c"] {
-        outcomes.push(world.write(leader, key));
-        assert_eq!(entries(&mut world), 1);
+        assert_eq!(world.nodes[leader].driver.status().log_last.0 - first, entries);
     }
-    world.settle();
-    assert_eq!(entries(&mut world), 2, "the commit has ended the wait");
-    assert!(outcomes.iter().all(|outcome| outcome.try_recv().unwrap().is_ok()));
-
-    for key in ["d", "e"] {
-        outcomes.push(world.write(leader, key));
-        assert_eq!(entries(&mut world), 3);
-    }
-    let due = world.nodes[leader].driver.next_deadline();
-    assert!(due <= world.now + DriverSizes::of_server().batch_wait_max);
-    world.now = world.now + DriverSizes::of_server().batch_wait_max;
-    assert_eq!(entries(&mut world), 4);
-}
-
-#[test]
-fn renewals_keep_an_interval_unless_another_write_arrives() {
-    let (mut world, leader) = cluster(DriverSizes::of_server());
-    world.raise_formats();
-    world.pass(Duration::from_secs(1));
-    let renew = |world: &mut World| {
-        let outcome = world.command(leader, EncodedCommand::of(&Command::KeepLeaseAlive { id: 1 }, None));
-        world.settle();
-        outcome
-    };
-    assert!(renew(&mut world).try_recv().is_ok(), "a single renewal does not wait");
-    let second = renew(&mut world);
-    assert!(second.try_recv().is_err());
-    let _write = world.write(leader, "k");
-    world.settle();
-    assert!(second.try_recv().is_ok());
-    let third = renew(&mut world);
-    assert!(world.nodes[leader].driver.next_deadline() <= world.now + Duration::from_millis(4));
-    world.now = world.now + Duration::from_millis(4);
-    world.settle();
-    assert!(third.try_recv().is_ok());
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use crate::world::World;
 use protocol::internal::Source;
+use protocol::internal::settings::{Setting, SettingValues};
 use raft::{Body, LogIndex, LogPosition, Message, NodeId};
 use raftkv_replica::internal::driver::{DriverSizes, FileSettings, Input, WriteOutcome, WriteRefusal, WriteRequest};
 use std::sync::mpsc::{Receiver, channel};
@@ -131,6 +132,29 @@ fn the_leader_declines_what_it_would_refuse_and_what_was_encoded_with_other_limi
     relay(&mut world, follower);
     relay(&mut world, leader);
     assert_eq!(refusal(&declined), not_leader(leader));
+}
+
+const OPEN_SESSION: Command<'_> = Command::OpenSession { ttl_ms: 1_000, sessions_max: 5, answers_max: 5 };
+
+#[test]
+fn a_leader_declines_a_follower_with_another_limit_on_sessions() {
+    let (mut world, leader, follower) = cluster();
+    let values = SettingValues::default().with(Setting::SessionsMax, 5);
+    let (now, file) = (world.now, FileSettings { values, ..FileSettings::default() });
+    world.adjust(follower, |driver| driver.with_settings(now, file, Default::default()));
+    let declined = submit(&mut world, follower, &OPEN_SESSION);
+    relay(&mut world, follower);
+    relay(&mut world, leader);
+    assert_eq!(refusal(&declined), not_leader(leader));
+}
+
+#[test]
+fn a_follower_that_is_cut_off_soon_lets_a_client_open_its_session_elsewhere() {
+    let (mut world, _, follower) = cluster();
+    let opened = submit(&mut world, follower, &OPEN_SESSION);
+    world.cut_off.insert(follower);
+    world.pass(Duration::from_millis(1_600));
+    assert_eq!(refusal(&opened), WriteRefusal::OutcomeUnknown);
 }
 
 #[test]

@@ -121,6 +121,7 @@ pub const SOMETIMES: &[&str] = &[
     "shutdown: an open request was awaited",
     "shutdown: a node was restarted",
     "shutdown: before the state had caught up after a crash",
+    "commit: the leader sent a promise",
     "forwarding: a batch of commands was sent",
     "forwarding: a follower asked about its commands",
     "forwarding: the leader declined commands",

@@ -165,7 +165,7 @@ impl FaultKind {
 const MAINTENANCE: [FaultKind; 3] = [FaultKind::Transfers, FaultKind::MembershipChanges, FaultKind::SettingChanges];
 
 /// The kinds of faults in one run.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct FaultPlan {
     on: Vec<FaultKind>,
 }

@@ -110,6 +110,8 @@ pub struct Settings {
     /// The maximum number of inputs that a driver accepts before it starts the collected writes and
     /// reads.
     pub drain_max: usize,
+    /// The shortest and the longest duration of a log flush.
+    pub(crate) flush_time: (Duration, Duration),
     /// The network.
     pub network: NetworkSettings,
     /// The faults.
@@ -190,7 +192,7 @@ impl Settings {
                 ..if random.chance(500) {
                     DriverSizes::of_server()
                 } else {
-                    DriverSizes { spare_cache_bytes: 300, ..DriverSizes::default() }
+                    DriverSizes { spare_cache_bytes: 300, ..DriverSizes::of_server() }
                 }
             },
             watch_sizes: WatchSizes {
@@ -204,6 +206,7 @@ impl Settings {
                 catch_up_slots: random.index(3),
             },
             drain_max: *random.pick(&[1, 16, 4096]),
+            flush_time: (Duration::from_micros(100), Duration::from_millis(8)),
             network: Settings::draw_network(random, &faults),
             faults,
             event_bytes_max: *random.pick(&[1, 2_000, 16 << 20]),

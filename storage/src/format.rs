@@ -19,7 +19,7 @@
 //! | 5 | users and roles; auditing |
 //! | 6 | alarms; migration from etcd |
 //! | 7 | the cut-over of a migration; its notes; copies that advance; deleting a user with its credentials; history in revision order; forwarded commands; cluster settings; quotas; owners of leases and sessions; the times of revisions; purges |
-//! | 8 | holds; the cause of a compaction; the identity of a history; disputed clocks |
+//! | 8 | holds; the cause of a compaction; the identity of a history; disputed clocks; promises; forwarded commands in sessions |
 //!
 //! [`Command::RaiseFormat`]: crate::payload::Command::RaiseFormat
 
@@ -66,3 +66,6 @@ pub const FORMAT_WITH_TIMES: u32 = 7;
 
 /// The first format with holds, with an identity of the history, and with disputed clocks.
 pub const FORMAT_WITH_HOLDS: u32 = 8;
+
+/// The first format in which leaders send promises, and followers forward commands in sessions.
+pub const FORMAT_WITH_SHORTCUTS: u32 = 8;

@@ -20,7 +20,8 @@ pub use compat::command;
 pub mod internal {
     pub use crate::durable::{seal_with, unseal_with};
     pub use crate::format::{
-        FORMAT_WITH_FORWARDING, FORMAT_WITH_HOLDS, FORMAT_WITH_OWNERS, FORMAT_WITH_SETTINGS, FORMAT_WITH_TIMES,
+        FORMAT_WITH_FORWARDING, FORMAT_WITH_HOLDS, FORMAT_WITH_OWNERS, FORMAT_WITH_SETTINGS, FORMAT_WITH_SHORTCUTS,
+        FORMAT_WITH_TIMES,
     };
     pub use crate::payload::*;
     pub use crate::state::engine::disk_reads::DiskReads;

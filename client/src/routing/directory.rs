@@ -25,6 +25,7 @@ pub type Address = Arc<str>;
 pub struct Directory {
     configured: Vec<Address>,
     learned: Vec<Address>,
+    /// The node for writes: the leader, or a nearer follower that forwards them (`nearest.rs`).
     leader: Option<Address>,
     /// The node that responded last. Reads are sent to it.
     preferred: Address,
@@ -96,7 +97,12 @@ impl Directory {
         self.suspects.iter().any(|(suspect, until)| suspect == address && now < *until)
     }
 
-    /// Records that a node named this address as the leader's.
+    /// Whether the client has found a node for its writes.
+    pub(crate) fn has_written(&self) -> bool {
+        self.leader.is_some()
+    }
+
+    /// Records that a node named this address as the leader's, or that writes should go there for another reason.
     pub fn follow(&mut self, leader: &str) -> Address {
         let address = self.known(leader);
         self.leader = Some(address.clone());
@@ -110,7 +116,7 @@ impl Directory {
             return false;
         }
         match purpose {
-            Purpose::Write | Purpose::RepeatableWrite | Purpose::OpenSession => self.leader.as_ref() == Some(address),
+            Purpose::Write | Purpose::RepeatableWrite | Purpose::OpenSession => self.leader.is_some(),
             Purpose::Read | Purpose::LeaseRead => self.preferred == *address,
             Purpose::StaleRead => true,
         }
@@ -120,7 +126,10 @@ impl Directory {
     pub fn answered(&mut self, purpose: Purpose, address: &Address, now: Instant) {
         self.suspects.retain(|(suspect, until)| suspect != address && now < *until);
         match purpose {
-            Purpose::Write | Purpose::RepeatableWrite | Purpose::OpenSession => self.leader = Some(address.clone()),
+            Purpose::Write | Purpose::RepeatableWrite | Purpose::OpenSession => {
+                // A late response from the previous node must not undo a newer choice.
+                self.leader.get_or_insert_with(|| address.clone());
+            }
             Purpose::Read | Purpose::LeaseRead => self.preferred = address.clone(),
             Purpose::StaleRead => {}
         }

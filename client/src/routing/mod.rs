@@ -6,6 +6,7 @@ pub mod directory;
 pub(crate) mod endpoint;
 pub(crate) mod find_leader;
 pub(crate) mod limits;
+pub(crate) mod nearest;
 pub mod policy;
 pub mod route;
 pub(crate) mod writing;

@@ -13,6 +13,7 @@ pub struct Source {
     name: Option<Arc<str>>,
     address: Option<SocketAddr>,
     key: CallerKey,
+    wants_forwarding: bool,
     pub(super) account: OnceLock<Account>,
     /// A node attaches the reservation that counts the connection, and the certificate.
     attachments: [OnceLock<Box<dyn Any + Send + Sync>>; 2],
@@ -41,7 +42,26 @@ impl Source {
         let of_address = extend(&mut hasher, &address.map(|address| address.ip()));
         let of_connection = extend(&mut hasher, &address.map(|address| address.port()));
         let key = CallerKey([of_name, of_address, of_connection]);
-        Source { name, address, key, account: OnceLock::new(), attachments: Default::default() }
+        Source {
+            name,
+            address,
+            key,
+            wants_forwarding: false,
+            account: OnceLock::new(),
+            attachments: Default::default(),
+        }
+    }
+
+    /// Records whether a native client has asked followers to forward its writes.
+    #[must_use]
+    pub fn with_forwarding(self, wants_forwarding: bool) -> Source {
+        Source { wants_forwarding, ..self }
+    }
+
+    /// See [`with_forwarding`](Source::with_forwarding).
+    #[must_use]
+    pub fn wants_forwarding(&self) -> bool {
+        self.wants_forwarding
     }
 
     /// Returns the name of the user, or the name in the certificate.

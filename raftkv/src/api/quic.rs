@@ -2,7 +2,6 @@
 
 use crate::maintenance::Maintenance;
 use crate::node::certificates::clients::ClientCertificates;
-use crate::node::peers::commit_notifications::CommitNotifications;
 use crate::node::watch_event::SharedEvent;
 use crate::service::gate::{Api, Caller, Gate, Intent, Principal, Refusal, ScanSink};
 use crate::service::sharing::connections::Connections;
@@ -17,7 +16,6 @@ use replica::internal::watch::WatchSink;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::time::Instant;
 use transport::internal::Activity;
 use transport::proto::admin;
 use transport::proto::client as wire;
@@ -33,7 +31,6 @@ pub(crate) struct QuicApi {
     pub(crate) forwarded: Arc<Gate>,
     pub(crate) connections: Arc<Connections>,
     pub(crate) unread_bytes: Arc<AtomicUsize>,
-    pub(crate) commit_notifications: CommitNotifications,
     pub(crate) clients: Arc<ClientCertificates>,
     pub(crate) maintenance: Arc<Maintenance>,
     pub(crate) members: Arc<Members>,
@@ -45,9 +42,6 @@ pub(crate) struct QuicApi {
 
 impl QuicApi {
     fn submit_forwarded(&self, principal: Principal, request: Request, responder: Responder) {
-        if request.is_write() {
-            self.commit_notifications.suspend(Instant::now());
-        }
         self.forwarded.rules.call(
             &Caller { principal, source: None, api: Api::Forwarded },
             request,

@@ -8,6 +8,10 @@ use std::fs;
 use std::path::Path;
 
 const MIB: u64 = 1 << 20;
+/// The node's memory for each additional thread, which may hold a large value or the buffers of a RocksDB compaction.
+const THREAD_MEMORY_MIB: u64 = 256;
+/// One driver and one apply thread cannot keep more threads busy.
+const THREADS_MAX: u32 = 16;
 /// Writing the unapplied entries must take less than an election timeout.
 pub(super) const WINDOW_BYTES_MAX: usize = 17 << 20;
 const VOLUME_MIB_MIN: u64 = 64;
@@ -78,6 +82,12 @@ impl ResourcesConfig {
         within("resources.memory_mib", self.memory_mib.unwrap_or(MEMORY_MIB_MIN), MEMORY_MIB_MIN, 1 << 24)?;
         within("resources.volume_mib", self.volume_mib.unwrap_or(VOLUME_MIB_MIN), VOLUME_MIB_MIN, 1 << 24)?;
         within("resources.disk_reserve_mib", self.disk_reserve_mib.unwrap_or(0), 0, 1 << 24)
+    }
+
+    /// Returns how many threads one kind of work may use: half of the cores, if each thread has its memory.
+    pub(crate) fn parallelism(&self) -> u32 {
+        let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get) as u64;
+        u32::try_from((cores / 2).min(self.memory_mib() / THREAD_MEMORY_MIB)).unwrap_or(u32::MAX).min(THREADS_MAX)
     }
 
     /// Returns the configured memory, or the default for this process.

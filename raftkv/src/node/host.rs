@@ -7,12 +7,9 @@ use crate::node::audit::Audit;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
 use crate::node::observer::Observer;
-use crate::node::peers::commit_notifications::CommitNotifications;
 use crate::node::peers::snapshots::SnapshotFetcher;
 use crate::node::threads::apply::StateJob;
-use crate::node::threads::inline::InlineJobs;
-use crate::node::threads::log::{LogJob, payload_bytes};
-use crate::node::threads::pace::SMALL_BYTES;
+use crate::node::threads::log::LogJob;
 use crate::node::threads::reads::ReadQueue;
 use crate::node::threads::watches::WatchHub;
 use crate::node::threads::worker::JobSender;
@@ -26,7 +23,7 @@ use raft::{
     RepairId, Role, Term,
 };
 use replica::internal::data_loss::RepairMarker;
-use replica::internal::driver::{ApplyEntries, ApplyJob, Host, Input, Measurements, PersistJob, ReadWaiter};
+use replica::internal::driver::{ApplyJob, Host, Input, Measurements, PersistJob, ReadWaiter};
 use replica::internal::driver::{EarlyRenewals, Readiness};
 use replica::internal::failure::NodeFailure;
 use replica::internal::linked_members::{LinkedMembers, REMOVED_LINK_GRACE};
@@ -55,14 +52,10 @@ pub(crate) struct ThreadHost {
     pub(crate) loads: Sender<Load>,
     /// The queue of the read threads.
     pub(crate) reads: ReadQueue,
-    /// The jobs that the driver's thread runs itself.
-    pub(crate) inline: InlineJobs,
     /// The state for reads.
     pub(crate) shared: Arc<SharedState>,
     /// The links to the peers.
     pub(crate) links: Arc<dyn PeerTransport>,
-    /// Coalesces the messages that only advance the commit index.
-    pub(crate) commit_notifications: CommitNotifications,
     /// The driver's inbox, which receives the results.
     pub(crate) inbox: Inbox,
     /// Fetches snapshots.
@@ -104,9 +97,9 @@ pub(crate) struct ThreadHost {
 impl Host for ThreadHost {
     fn persist(&mut self, job: PersistJob) {
         self.proposals.begin(&job.entries);
+        self.shared.reader().engine().prepare_for(&job.entries);
         self.metrics.log_waiting.inc_by(job.entries.len() as i64);
-        let is_small = payload_bytes(&job.entries) <= SMALL_BYTES;
-        self.log.offer(LogJob::Persist(job), is_small.then_some(&self.inline));
+        self.log.send(LogJob::Persist(job));
     }
 
     fn send(&mut self, to: NodeId, message: Message) {
@@ -114,9 +107,6 @@ impl Host for ThreadHost {
     }
 
     fn send_signed(&mut self, to: NodeId, message: Message, signed_vote: Bytes) {
-        let Some(message) = self.commit_notifications.pass(std::time::Instant::now(), to, message, &self.links) else {
-            return;
-        };
         if let Err(error) = self.links.send_signed(to, message, signed_vote) {
             tracing::trace!(%error, "a message was not sent");
             self.metrics.send_failures.get_or_create(&crate::metrics::peer_label(to)).inc();
@@ -130,10 +120,6 @@ impl Host for ThreadHost {
 
     fn unsent_bytes(&self, to: NodeId) -> usize {
         self.links.unsent_bytes(to)
-    }
-
-    fn awaited(&mut self, follower: NodeId, index: LogIndex) {
-        self.commit_notifications.awaited(follower, index);
     }
 
     fn answer_renewals(&mut self, renewals: EarlyRenewals) {
@@ -174,8 +160,7 @@ impl Host for ThreadHost {
     }
 
     fn apply(&mut self, job: ApplyJob) {
-        let is_small = matches!(&job.entries, ApplyEntries::Cached(entries) if payload_bytes(entries) <= SMALL_BYTES);
-        self.state.offer(StateJob::Apply(job), is_small.then_some(&self.inline));
+        self.state.send(StateJob::Apply(job));
     }
 
     fn load(&mut self, load: Load) {
@@ -184,7 +169,7 @@ impl Host for ThreadHost {
     }
 
     fn serve(&mut self, reads: Vec<ReadWaiter>) {
-        self.reads.offer(reads, &self.inline);
+        self.reads.send(reads);
     }
 
     fn fetch_snapshot(&mut self, fetch: FetchSnapshot) {

@@ -12,10 +12,8 @@ use crate::node::disk::data_directory::Recovered;
 use crate::node::disk::descriptors::Descriptors;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
-use crate::node::peers::commit_notifications::CommitNotifications;
 use crate::node::peers::removal::Removal;
 use crate::node::status::StatusReporter;
-use crate::node::threads::inline::InlineJobs;
 use crate::node::threads::reads::ReadQueue;
 use crate::node::threads::watches::new_hub;
 use crate::service::draining::Draining;
@@ -42,8 +40,6 @@ pub(super) struct Handles {
     pub(super) clock: Clock,
     pub(super) first_timestamp: u64,
     pub(super) metrics: Arc<Metrics>,
-    pub(super) inline: InlineJobs,
-    pub(super) commit_notifications: CommitNotifications,
     pub(super) executor: Arc<Executor>,
     pub(super) health: Arc<Health>,
     pub(super) certificates: Arc<Certificates>,
@@ -119,16 +115,7 @@ impl Handles {
             .with_capacity(node.memory.capacity(config.api.delete_keys_max));
         let executor = Executor::new(service, node.clone(), certificates.credentials().clone());
         let health = Arc::new(Health::new(node, metrics.clone(), recovered.disk.clone()));
-        Handles {
-            clock,
-            first_timestamp,
-            metrics,
-            inline: InlineJobs::default(),
-            commit_notifications: CommitNotifications::default(),
-            executor,
-            health,
-            certificates,
-        }
+        Handles { clock, first_timestamp, metrics, executor, health, certificates }
     }
 
     pub(super) fn node(&self) -> &Arc<LocalNode> {

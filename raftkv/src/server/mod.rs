@@ -21,8 +21,7 @@
 //! compacted data. Two more threads check and scrub the files.
 //!
 //! Each worker owns its data, and workers communicate through queues. The driver never waits for
-//! another thread. While the node has little to do, the driver's thread also runs the jobs of the
-//! log, apply and read threads, which saves waking them (`node/threads/inline.rs`).
+//! another thread.
 
 mod free_ports;
 mod handles;
@@ -105,16 +104,10 @@ impl Node {
         let opened_state = recovered.opened_state.clone();
 
         let ((reporter, failures), (role_sender, role)) = (FailureReporter::new(), watch::channel(None));
-        let reads = ReadQueue::start(&reporter).map_err(StartError::Thread)?;
+        let reads = ReadQueue::start(&reporter, config.resources.parallelism()).map_err(StartError::Thread)?;
         let handles = Handles::new(&config, memory, &recovered, certificates, reads, reporter.clone(), role);
         let (local, credentials) = (handles.node().clone(), handles.credentials().clone());
-        let driver_thread = DriverThread::start(
-            local.inbox.clone(),
-            handles.inline.clone(),
-            config.raft().heartbeat_interval,
-            reporter,
-        )
-        .map_err(StartError::Thread)?;
+        let driver_thread = DriverThread::start(local.inbox.clone(), reporter).map_err(StartError::Thread)?;
 
         let links = network::connect_to_peers(&config, &recovered, &handles, &driver_thread)?;
         let (listeners, maintenance) = network::listen(&config, &recovered, &handles, &links).await?;

@@ -95,7 +95,6 @@ pub(super) async fn listen(
         unread_bytes: node.quic_responses.clone(),
         gate: maintenance.gate.clone(),
         forwarded: api_gate.clone(),
-        commit_notifications: handles.commit_notifications.clone(),
         clients: node.clients.clone(),
         members: node.members.clone(),
         maintenance: maintenance.clone(),

@@ -62,7 +62,6 @@ pub(super) fn driver_host(
     let (loads, load_jobs) = unbounded();
     let host = ThreadHost {
         log: Arc::new(log),
-        inline: handles.inline.clone(),
         state,
         loads,
         reads: server.reads.clone(),
@@ -85,7 +84,6 @@ pub(super) fn driver_host(
         observer,
         freshness: server.freshness.clone(),
         role,
-        commit_notifications: handles.commit_notifications.clone(),
         announced: None,
         metrics: handles.metrics.clone(),
         proposals: Proposals::default(),

@@ -7,7 +7,7 @@
 use crate::common::{Cluster, DEADLINE};
 use std::time::{Duration, Instant};
 use transport::proto::client as wire;
-use transport::{Request, Response};
+use transport::{ClientConnection, Request, Response};
 use wire::ErrorCode;
 use wire::operation::Kind;
 
@@ -204,4 +204,33 @@ async fn gets_that_arrive_together_keep_their_own_keys_levels_and_errors() {
         assert_eq!(value, (is_stale && !name.is_empty()).then(|| name.into()), "get {number}");
     });
     tokio::time::timeout(DEADLINE, futures_util::future::join_all(gets)).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_forwards_writes_in_a_session_only_for_a_client_that_asks_for_it() {
+    let mut cluster = Cluster::start(3).await;
+    let Response::SessionOpen(opened) =
+        ask(&mut cluster, Request::SessionOpen(wire::SessionOpenRequest { ttl_ms: 0 })).await
+    else {
+        panic!("a session is opened")
+    };
+    let session = Some(wire::SessionCall { session: opened.session, sequence: 1, oldest: 1 });
+    let write = Request::Put(wire::PutRequest { session, ..put("k", "v") });
+    let deadline = Instant::now() + DEADLINE;
+    // The follower forwards once the format is raised, and a new leader can spoil an attempt.
+    loop {
+        let follower = (cluster.agreed_leader().await + 1) % 3;
+        let (address, credentials) = (cluster.nodes[follower].client_address(), cluster.credentials());
+        let (asking, _) = ClientConnection::connect_and_send(address, &credentials, DEADLINE, None).await.unwrap();
+        let forwarded = asking.call(write.clone()).await.unwrap();
+        let repeated = asking.call(write.clone()).await.unwrap();
+        let redirected = cluster.connection(follower).await.call(write.clone()).await.unwrap();
+        if let (Response::Put(_), Response::Put(_), Response::Error(error)) = (&forwarded, &repeated, &redirected) {
+            assert_eq!(error.code(), ErrorCode::NotLeader);
+            break;
+        }
+        assert!(Instant::now() < deadline, "{forwarded:?}, {repeated:?}, {redirected:?}\n{}", cluster.logs());
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    assert_eq!(get(&mut cluster, "k").await.unwrap().version, 1);
 }

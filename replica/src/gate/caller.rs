@@ -68,4 +68,9 @@ impl Api {
 impl Caller {
     /// This node itself.
     pub const LOCAL: Caller = Caller { principal: Principal::Local, source: None, api: Api::Http };
+
+    /// Whether a follower forwards the caller's writes. The other callers are redirected to the leader.
+    pub(super) fn wants_forwarding(&self) -> bool {
+        self.api.is_http() || (self.api == Api::Native && self.source.as_ref().is_some_and(|it| it.wants_forwarding()))
+    }
 }

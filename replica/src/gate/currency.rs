@@ -70,6 +70,7 @@ impl<H: GateHost> Gate<H> {
 
     /// Whether even a recovered state should ask the leader first. Only this node checks the credential of a write
     /// that it forwards, so it must have caught up once since its start. That must not cost a client its lease.
+    /// A native write need not wait, because the driver forwards it only on a recent state, and redirects it otherwise.
     pub(super) fn needs_leader(&self, api: Api, row: &Row) -> bool {
         let may_be_forwarded = api.is_http() && matches!(row.repeat, Repeat::InSession | Repeat::Never);
         row.state >= Currency::Recent || (may_be_forwarded && self.host().age().is_none())

@@ -91,7 +91,7 @@ impl<H: GateHost> Gate<H> {
                 }
             });
         } else if let Some(answer) = self.count(caller, intent, &row, answer) {
-            self.dispatch(caller, request, answer);
+            self.dispatch(caller, request, caller.wants_forwarding(), answer);
         }
     }
 
@@ -154,9 +154,8 @@ impl<H: GateHost> Gate<H> {
         }
     }
 
-    fn dispatch(&self, caller: &Caller, request: Request, answer: impl Answer) {
-        // An etcd client waits until this node has applied its write, so the driver can forward it more cheaply.
-        if caller.api.is_etcd() {
+    fn dispatch(&self, caller: &Caller, request: Request, may_forward: bool, answer: impl Answer) {
+        if may_forward {
             self.0.call_or_forward(self.requester(caller), request, answer);
         } else {
             self.0.call(self.requester(caller), request, answer);

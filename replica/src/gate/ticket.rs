@@ -97,12 +97,17 @@ impl<H: GateHost> Ticket<H> {
     }
 
     /// Makes one of several attempts at the request on this node, without recording its outcome.
-    pub fn attempt(&self, request: Request, answer: impl Answer) {
-        self.gate.dispatch(&self.caller, request, answer);
+    pub fn attempt(&self, request: Request, may_forward: bool, answer: impl Answer) {
+        self.gate.dispatch(&self.caller, request, may_forward, answer);
     }
 
     pub(super) fn execute(self, request: Request, answer: impl Answer) {
-        self.gate.dispatch(&self.caller, request, Recorded::<H, _> { record: self.record, answer });
+        self.gate.dispatch(
+            &self.caller,
+            request,
+            self.caller.wants_forwarding(),
+            Recorded::<H, _> { record: self.record, answer },
+        );
     }
 }
 

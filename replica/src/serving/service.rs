@@ -30,7 +30,7 @@ use protocol::proto::client as wire;
 use protocol::{Request, Response};
 use std::sync::Arc;
 use std::time::Duration;
-use storage::internal::{Outcome, Owner, SessionCall};
+use storage::internal::{FORMAT_WITH_SHORTCUTS, Outcome, Owner, SessionCall};
 use storage::state::{Access, Engine, ReadError, Right, StateReader};
 use wire::ErrorCode;
 
@@ -205,7 +205,7 @@ impl<H: ServiceHost> Service<H> {
         self.dispatch(requester, request, answer, Input::ForwardableWrite);
     }
 
-    /// `input` makes the input for a command on keys or leases.
+    /// `input` makes the input for a command on keys, leases or sessions.
     fn dispatch(&self, requester: Requester<'_>, request: Request, answer: impl Answer, input: WriteInput) {
         let (limits, sender) = (self.limits(), self.permissions(requester));
         match request {
@@ -234,9 +234,11 @@ impl<H: ServiceHost> Service<H> {
             Request::LeaseShow(request) => self.run_query(sender, Query::LeaseShow(request), answer),
             Request::LeaseList(request) => self.run_query(sender, Query::LeaseList(request), answer),
             Request::SessionOpen(request) => {
-                self.write(sender, self.owned(limits.session_open(request), &answer), answer, Input::Write)
+                // In an older format, the leader does not compare the follower's limits on sessions with its own.
+                let input = if self.host.state().format() >= FORMAT_WITH_SHORTCUTS { input } else { Input::Write };
+                self.write(sender, self.owned(limits.session_open(request), &answer), answer, input);
             }
-            Request::SessionClose(request) => self.write(sender, limits.session_close(request), answer, Input::Write),
+            Request::SessionClose(request) => self.write(sender, limits.session_close(request), answer, input),
             // The state machine treats a compaction without a user as the leader's own, and checks no
             // permission. A follower may not know yet that access control is enabled.
             Request::Compact(request) => self.write(sender, limits.compact(request), answer, Input::Write),

@@ -50,6 +50,8 @@ mod gate;
 pub(crate) mod maintenance;
 pub(crate) mod node;
 mod pods;
+#[cfg(test)]
+mod round_trips;
 pub(crate) mod serving;
 pub(crate) mod watchers;
 
@@ -310,7 +312,8 @@ pub(crate) struct World {
 /// Panics if a check fails; see `checks`.
 #[must_use]
 pub fn run(seed: u64, sink: Option<Sink>) -> Report {
-    let mut world = World::new(seed, sink);
+    let mut random = Random::new(seed);
+    let mut world = World::new(Settings::draw(&mut random), random, sink);
     world.begin();
     let mut events = 0;
     while world.phase != Phase::Over {
@@ -337,9 +340,7 @@ pub fn run(seed: u64, sink: Option<Sink>) -> Report {
 }
 
 impl World {
-    fn new(seed: u64, sink: Option<Sink>) -> World {
-        let mut random = Random::new(seed);
-        let settings = Settings::draw(&mut random);
+    fn new(settings: Settings, mut random: Random, sink: Option<Sink>) -> World {
         let network = Network::new(settings.network.clone(), random.fork(), settings.nodes(), settings.clients);
         let is_unanimous = settings.founders > 1 && random.chance(250);
         let bootstrap = if is_unanimous { Bootstrap::Unanimous } else { Bootstrap::Marker };

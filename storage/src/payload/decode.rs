@@ -11,10 +11,11 @@ use super::{
     BATCH_VERSION, BatchItem, CONDITION_ABSENT, CONDITION_MOD_REVISION, CONDITION_NONE, CONDITION_VALUE, Command,
     Compare, CompareTarget, Condition, DecodeError, EndedCredentials, FLAG_END, FLAG_KEEP_LEASE, FLAG_KEEP_VALUE,
     FLAG_PREVIOUS, FLAG_TIME_TO_LIVE, InvalidCommand, KIND_AS_USER, KIND_CHANGE_ACCESS, KIND_CLOSE_SESSION,
-    KIND_COMPACT, KIND_CONTROL, KIND_DELETE_RANGE, KIND_DELETE_USER, KIND_EXPIRE, KIND_FORWARDED, KIND_GRANT_LEASE,
-    KIND_KEEP_LEASE_ALIVE, KIND_OPEN_SESSION, KIND_OWNED, KIND_PUT, KIND_RAISE_FORMAT, KIND_REVOKE_LEASE,
-    KIND_TRANSACTION, KeyRange, LeaseBinding, LeaseLimits, NESTING_MAX, Operation, Owner, Put, RangeLimits, RangeRead,
-    Relation, SessionCall, SortBy, Transaction, TransactionError, UnknownFeature, VERSION_WITHOUT_TIME,
+    KIND_COMPACT, KIND_CONTROL, KIND_DELETE_RANGE, KIND_DELETE_USER, KIND_EXPIRE, KIND_FORWARDED,
+    KIND_FORWARDED_IN_SESSION, KIND_GRANT_LEASE, KIND_KEEP_LEASE_ALIVE, KIND_OPEN_SESSION, KIND_OWNED, KIND_PUT,
+    KIND_RAISE_FORMAT, KIND_REVOKE_LEASE, KIND_TRANSACTION, KeyRange, LeaseBinding, LeaseLimits, NESTING_MAX,
+    Operation, Owner, Put, RangeLimits, RangeRead, Relation, SessionCall, SortBy, Transaction, TransactionError,
+    UnknownFeature, VERSION_WITHOUT_TIME,
 };
 
 /// The minimum size of a compare or an operation, used to check whether a declared count is
@@ -97,9 +98,12 @@ fn batch_header(reader: &mut Reader<'_>) -> Result<(u32, Option<u64>), DecodeErr
 
 pub(super) fn decode_item(bytes: &[u8]) -> Result<BatchItem<'_>, DecodeError> {
     let mut reader = Reader { bytes };
-    let kind = reader.u8()?;
-    let (session, sequence) = (reader.u64()?, reader.u64()?);
-    let (kind, session) = match (kind, session, sequence) {
+    let mut header = (reader.u8()?, reader.u64()?, reader.u64()?);
+    if header.0 == KIND_FORWARDED_IN_SESSION {
+        header = (reader.u8()?, reader.u64()?, reader.u64()?);
+    }
+    let (kind, session, sequence) = header;
+    let (kind, session) = match header {
         (KIND_FORWARDED, _, _) => (reader.u8()?, None),
         (_, 0, _) => (kind, None),
         (_, _, 0) => return Err(InvalidCommand::Zero { what: "the sequence number of a command" }.into()),

@@ -12,7 +12,9 @@ use super::{
     KIND_TRANSACTION, KeyRange, LeaseBinding, Operation, Owner, Put, RangeRead, SessionCall, TIME_BYTES, Transaction,
     VERSION_WITHOUT_TIME, WorkKind,
 };
-use crate::format::{FORMAT_WITH_ACCESS, FORMAT_WITH_FORWARDING, FORMAT_WITH_OWNERS, FORMAT_WITH_TRANSACTIONS};
+use crate::format::{
+    FORMAT_WITH_ACCESS, FORMAT_WITH_FORWARDING, FORMAT_WITH_OWNERS, FORMAT_WITH_SHORTCUTS, FORMAT_WITH_TRANSACTIONS,
+};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// The longest header of a command: length, kind, session, sequence, oldest.
@@ -82,7 +84,7 @@ impl EncodedCommand {
             let wrappers = [
                 user.map(|_| FORMAT_WITH_ACCESS),
                 owner.map(|_| FORMAT_WITH_OWNERS),
-                encoded.tag().map(|_| FORMAT_WITH_FORWARDING),
+                encoded.tag().map(|_| encoded.forwarding_format()),
             ];
             encoded.format = wrappers.into_iter().flatten().fold(encoded.format, u32::max);
             commands.push(encoded);
@@ -139,6 +141,13 @@ impl EncodedCommand {
     #[must_use]
     pub fn format(&self) -> u32 {
         self.format
+    }
+
+    /// The oldest format in effect in which a follower may forward this command.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn forwarding_format(&self) -> u32 {
+        if self.session.is_some() { FORMAT_WITH_SHORTCUTS } else { FORMAT_WITH_FORWARDING }
     }
 
     /// The session of the command, if it has one.
@@ -231,12 +240,14 @@ impl BatchEncoder {
         self.added();
     }
 
-    /// Appends an encoded command with a tag. Panics if the command has a session.
+    /// Appends an encoded command with a tag.
     #[doc(hidden)]
     pub fn append_forwarded(&mut self, command: &EncodedCommand, tag: ForwardTag) {
-        assert!(command.session.is_none(), "a tag would replace {:?}", command.session);
         self.begin();
-        tag.put_command(&mut self.buffer, &command.bytes);
+        match command.session {
+            None => tag.put_command(&mut self.buffer, &command.bytes),
+            Some(_) => tag.put_command_in_session(&mut self.buffer, &command.bytes),
+        }
         self.added();
     }
 

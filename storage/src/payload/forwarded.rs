@@ -1,10 +1,11 @@
 //! The tags of commands that a follower has forwarded (`docs/decisions/0031-forwarded-batches.md`).
 //!
 //! A tag has no effect on the state. It lets the follower recognize its command in the log. It takes
-//! the place of the session, so a command in a session cannot have a tag.
+//! the place of the session, so a command in a session is wrapped as a whole.
 
-use super::KIND_FORWARDED;
 use super::decode::{BatchDecoder, Reader};
+use super::encode::length_u32;
+use super::{KIND_FORWARDED, KIND_FORWARDED_IN_SESSION};
 use bytes::{BufMut, BytesMut};
 
 /// The bytes that begin a command without a session: its length, its kind and two zeros.
@@ -29,7 +30,7 @@ impl ForwardTag {
     /// Returns the tag of a command, whose length is not part of `command`.
     pub(super) fn of(command: &[u8]) -> Option<ForwardTag> {
         let mut reader = Reader { bytes: command };
-        reader.u8().ok().filter(|kind| *kind == KIND_FORWARDED)?;
+        reader.u8().ok().filter(|kind| matches!(*kind, KIND_FORWARDED | KIND_FORWARDED_IN_SESSION))?;
         Some(ForwardTag { process: reader.u64().ok()?, number: reader.u64().ok()? })
     }
 
@@ -45,12 +46,23 @@ impl ForwardTag {
         out.put_u8(kind);
         out.put_slice(body);
     }
+
+    /// Appends a whole command in a session, and gives it this tag.
+    pub(super) fn put_command_in_session(self, out: &mut BytesMut, command: &[u8]) {
+        let inner = &command[size_of::<u32>()..];
+        out.reserve(HEADER_BYTES + inner.len());
+        out.put_u32(length_u32(HEADER_BYTES - size_of::<u32>() + inner.len()));
+        out.put_u8(KIND_FORWARDED_IN_SESSION);
+        out.put_u64(self.process);
+        out.put_u64(self.number);
+        out.put_slice(inner);
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::payload::{BatchEncoder, Command, EncodedCommand, Put};
+    use crate::payload::{BatchEncoder, Command, EncodedCommand, Put, SessionCall};
 
     #[test]
     fn a_forwarded_command_has_the_bytes_of_format_7() {
@@ -60,6 +72,22 @@ mod tests {
         let [process, number, id] = [9_u64, 1, 3].map(u64::to_be_bytes);
         let command = [&26_u32.to_be_bytes()[..], &[16], &process, &number, &[6], &id].concat();
         assert!(batch.take_at(5).ends_with(&command));
+    }
+
+    #[test]
+    fn a_forwarded_command_in_a_session_has_the_bytes_of_format_8() {
+        let mut batch = BatchEncoder::new();
+        let call = SessionCall { session: 4, sequence: 6, oldest: 5 };
+        let revocation = EncodedCommand::of(&Command::RevokeLease { id: 3 }, Some(call));
+        batch.append_forwarded(&revocation, ForwardTag { process: 9, number: 1 });
+        let [tag, inner] = [&[9_u64, 1][..], &[4, 6, 5, 3]].map(|all| all.iter().flat_map(|it| it.to_be_bytes()));
+        let command: Vec<u8> = [0, 0, 0, 50, 18].into_iter().chain(tag).chain([7]).chain(inner).collect();
+        let payload = batch.take_at(5);
+        assert!(payload.ends_with(&command));
+
+        let [split] = &EncodedCommand::split(&payload).unwrap()[..] else { panic!("there is one command") };
+        let tag = ForwardTag { process: 9, number: 1 };
+        assert_eq!((split.tag(), split.session(), split.format()), (Some(tag), Some(call), 8));
     }
 
     #[test]

@@ -92,6 +92,8 @@ pub(crate) const KIND_DELETE_USER: u8 = 15;
 const KIND_FORWARDED: u8 = 16;
 /// Wraps another command, and prefixes it with an [`Owner`].
 const KIND_OWNED: u8 = 17;
+/// Has a [`ForwardTag`] in place of the session, and wraps a whole command with its own session.
+const KIND_FORWARDED_IN_SESSION: u8 = 18;
 
 const FLAG_PREVIOUS: u8 = 1 << 0;
 const FLAG_END: u8 = 1 << 1;

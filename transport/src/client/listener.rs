@@ -62,6 +62,7 @@ use pki::{Identity, Role, Subject};
 use prost::Message as _;
 use protocol::internal::Source;
 use protocol::internal::maintenance::MaintenanceRequest;
+use protocol::internal::replica::ClientHello;
 use protocol::internal::sharing::{Ledger, Plan, Resource};
 use protocol::proto::client as wire;
 use protocol::{Request, Response};
@@ -315,7 +316,8 @@ impl ClientPort {
         hello: Bytes,
     ) -> Result<BoxFuture<'static, ()>, Refusal> {
         let shared = self.shared.upgrade().ok_or_else(|| Refusal::new(RefusalCode::Done, SHUTTING_DOWN))?;
-        let source = source_of(&member, connection);
+        let hello = decode_hello(hello)?;
+        let source = Arc::new(source_of(&member, connection));
         let greeted = reply_to_hello(&shared, connection, member, source, stream, hello).await?;
         let serving = self.runtime.spawn(requests::serve_connection(shared, greeted));
         Ok(Box::pin(serving.map(drop)))
@@ -482,20 +484,25 @@ async fn hello(shared: &ListenerShared, connection: &Connection, client: Identit
     let Some(Frame { kind: kind::HELLO, body, .. }) = frame else {
         return Err(protocol("the first frame is not Hello".to_owned()));
     };
-    let source = source_of(&client, connection);
+    let hello = decode_hello(body)?;
+    let source = Arc::new(source_of(&client, connection).with_forwarding(hello.wants_forwarding));
     let activity = Activity::default();
     let slot = shared.service.admit_connection(&client, &source, &activity);
     let slot = slot.map_err(|reason| Refusal::new(RefusalCode::NotTaken, reason))?;
-    let greeted = reply_to_hello(shared, connection, client, source, (send, reader), body).await?;
+    let greeted = reply_to_hello(shared, connection, client, source, (send, reader), hello).await?;
     Ok(Admitted::Client(Box::new(Greeted { activity, ..greeted }), slot))
 }
 
-fn source_of(client: &Identity, connection: &Connection) -> Arc<Source> {
+fn decode_hello(body: Bytes) -> Result<ClientHello, Refusal> {
+    ClientHello::decode(body).map_err(|cause| Refusal::new(RefusalCode::Protocol, cause.to_string()))
+}
+
+fn source_of(client: &Identity, connection: &Connection) -> Source {
     let name = match &client.subject {
         Subject::Client(name) => name.as_str().into(),
         Subject::Node(id) => format!("node {id}").into(),
     };
-    Arc::new(Source::new(Some(name), Some(quic::plain(connection.remote_address()))))
+    Source::new(Some(name), Some(quic::plain(connection.remote_address())))
 }
 
 async fn reply_to_hello(
@@ -504,10 +511,9 @@ async fn reply_to_hello(
     client: Identity,
     source: Arc<Source>,
     (mut send, reader): (SendStream, FrameReader),
-    body: Bytes,
+    hello: ClientHello,
 ) -> Result<Greeted, Refusal> {
     let protocol = |reason: String| Refusal::new(RefusalCode::Protocol, reason);
-    let hello = wire::Hello::decode(body).map_err(|cause| protocol(cause.to_string()))?;
     let draining = shared.draining.subscribe();
     if *draining.borrow() {
         return Err(Refusal::new(RefusalCode::Done, SHUTTING_DOWN));

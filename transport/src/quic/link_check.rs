@@ -71,7 +71,7 @@ async fn measure(link: &mut Link, prefers_tcp: bool, credentials: &Credentials) 
     let port = if credentials.identity().node_id().is_some() { Protocol::Peer } else { Protocol::Client };
     let order = if prefers_tcp { PathOrder::TcpFirst } else { PathOrder::UdpOnly };
     let (connection, hello) =
-        ClientConnection::connect_to_port(port, order, &link.address, credentials, STEP_TIMEOUT, None).await?;
+        ClientConnection::connect_to_port(port, order, &link.address, credentials, STEP_TIMEOUT).await?;
     let (sent, began) = (SystemTime::now(), Instant::now());
     let reply = timeout(STEP_TIMEOUT, connection.maintain(&Request { kind: Some(Kind::Report(Empty {})) })).await;
     let reply = reply.map_err(|_| ConnectError::TimedOut { address: link.address.clone(), after: STEP_TIMEOUT })?;

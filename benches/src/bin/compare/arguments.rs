@@ -95,8 +95,8 @@ pub(crate) struct Arguments {
     /// Which members etcd's clients connect to
     #[arg(long, default_value = "leader", conflicts_with_all = SLOWING)]
     pub(crate) etcd_endpoints: Endpoints,
-    /// Which nodes raftkv's clients read from; writes always go to the leader, which a client finds
-    /// by itself
+    /// Which nodes raftkv's clients read from; a client moves its writes to the leader after a
+    /// second
     #[arg(long, default_value = "leader", conflicts_with_all = SLOWING)]
     pub(crate) raftkv_endpoints: Endpoints,
     /// Path of the etcd binary [default: etcd on PATH]

@@ -18,12 +18,6 @@ pub(crate) fn markdown(results: &Results) -> String {
     }
     text.push('\n');
     text.push_str(&comparison(results));
-    if results.cells.iter().any(|cell| cell.is_redirected) {
-        text.push_str(
-            "\nThe follower redirects the puts of raftkv's own client, which then crosses the link to the leader itself. \
-             --raftkv-etcd and --raftkv-http measure puts that the follower serves.\n",
-        );
-    }
     text.push_str(
         "\nMedian CPU time per operation in µs, for the three nodes together and for the load generator.\n\n",
     );
@@ -162,8 +156,7 @@ fn throughput(results: &Results, store: Store, row: Row) -> String {
 fn latency(results: &Results, store: Store, row: Row) -> String {
     let p50 = figure(results, store, row, |cell| cell.p50_us as f64 / 1e3, 2);
     let p99 = figure(results, store, row, |cell| cell.p99_us as f64 / 1e3, 2);
-    let is_redirected = results.cells.iter().any(|cell| cell.store == store && cell.row() == row && cell.is_redirected);
-    format!("{p50} / {p99}{}", if is_redirected { " (redirected)" } else { "" })
+    format!("{p50} / {p99}")
 }
 
 fn figure(results: &Results, store: Store, row: Row, figure: impl Fn(&Cell) -> f64, decimals: usize) -> String {

@@ -77,8 +77,6 @@ pub(crate) struct Cell {
     pub(crate) clients: usize,
     /// The position of the clients if links or disks are emulated. It replaces the settings' endpoints.
     pub(crate) beside: Option<Beside>,
-    /// Whether the clients sent their requests to the leader, although they were beside a follower.
-    pub(crate) is_redirected: bool,
     pub(crate) connections: usize,
     pub(crate) operations: u64,
     pub(crate) operations_per_second: f64,
@@ -116,7 +114,6 @@ impl Cell {
             operation,
             clients,
             beside,
-            is_redirected: (store, operation, beside) == (Store::Raftkv, Operation::Put, Some(Beside::Follower)),
             connections,
             operations,
             operations_per_second: operations as f64 / measurement.measured.as_secs_f64(),

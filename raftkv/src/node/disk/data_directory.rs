@@ -139,7 +139,7 @@ impl DataDirectoryStorage<'_> {
             block_cache_bytes: mib(self.config.storage.block_cache_mib),
             write_buffer_bytes: mib(self.config.storage.write_buffer_mib),
             open_files_max: Descriptors::of_process(&self.config.storage).database_files,
-            ..RocksOptions::default()
+            background_jobs: self.config.resources.parallelism().max(RocksOptions::default().background_jobs),
         }
     }
 }

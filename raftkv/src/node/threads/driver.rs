@@ -5,7 +5,6 @@ use crate::clock::Clock;
 use crate::node::failure::FailureReporter;
 use crate::node::host::ThreadHost;
 use crate::node::inbox::Inbox;
-use crate::node::threads::inline::InlineJobs;
 use replica::internal::driver::Driver;
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -23,10 +22,6 @@ use tokio::time::{Instant, sleep};
 const DRAIN_MAX: usize = 4096;
 /// The number of tasks that run before the runtime polls the socket again.
 const EVENT_INTERVAL: u32 = 15;
-/// An inline job may hold up the event loop for this share of a heartbeat interval, but for no more
-/// than [`STALL_MAX`].
-const STALLS_PER_HEARTBEAT: u32 = 5;
-const STALL_MAX: Duration = Duration::from_millis(20);
 
 /// A handle to the driver's thread. The thread and its links stop once the handle is dropped and no
 /// driver is running.
@@ -39,25 +34,14 @@ pub(crate) struct DriverThread {
 }
 
 impl DriverThread {
-    pub(crate) fn start(
-        inbox: Inbox,
-        inline: InlineJobs,
-        heartbeat_interval: Duration,
-        failures: FailureReporter,
-    ) -> io::Result<DriverThread> {
-        let runtime = Arc::new(Builder::new_current_thread().enable_all().event_interval(EVENT_INTERVAL).build()?);
+    pub(crate) fn start(inbox: Inbox, failures: FailureReporter) -> io::Result<DriverThread> {
+        let runtime = Builder::new_current_thread().enable_all().event_interval(EVENT_INTERVAL).build()?;
         let (handle, (stop, stopping), (running, stopped)) =
-            (runtime.handle().clone(), oneshot::channel(), oneshot::channel());
-        // The runtime is dropped first, so its sockets are closed when the channel is.
-        let owned = (runtime, Arc::new(running));
-        let (jobs, own) = (inline.clone(), owned.clone());
+            (runtime.handle().clone(), oneshot::channel(), oneshot::channel::<()>());
         failures.spawn("driver", move || {
-            jobs.run(&own.0, stopping);
-            drop(own);
-        })?;
-        failures.spawn("standby", move || {
-            inline.stand_by(&owned.0, STALL_MAX.min(heartbeat_interval / STALLS_PER_HEARTBEAT));
-            drop(owned);
+            let _dropped = runtime.block_on(stopping);
+            // The runtime is dropped first, so its sockets are closed when the channel is.
+            drop((runtime, running));
         })?;
         Ok(DriverThread { runtime: handle, inbox, failures, in_use: Arc::new(stop), stopped })
     }

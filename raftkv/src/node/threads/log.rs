@@ -137,6 +137,6 @@ fn gather(first: PersistJob, later: &mut VecDeque<LogJob>, gathered: &mut Vec<Pe
     }
 }
 
-pub(crate) fn payload_bytes(entries: &[Entry]) -> usize {
+fn payload_bytes(entries: &[Entry]) -> usize {
     entries.iter().map(|entry| entry.payload.len()).sum()
 }

@@ -1,13 +1,11 @@
-//! The threads of a node. Each worker owns its data and receives its jobs through a queue. While a
-//! node has little to do, the driver's thread runs these jobs itself (`inline.rs`).
+//! The threads of a node. Each worker owns its data and receives its jobs through a queue.
 
 pub(crate) mod apply;
 pub(crate) mod disk;
 pub(crate) mod driver;
 pub(crate) mod file_check;
-pub(crate) mod inline;
 pub(crate) mod log;
-pub(crate) mod pace;
+mod pace;
 pub(crate) mod reads;
 pub(crate) mod scrub;
 pub(crate) mod space;

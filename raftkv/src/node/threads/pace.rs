@@ -7,8 +7,6 @@ use std::time::{Duration, Instant};
 
 /// Work that takes longer than this on average is done by its own thread.
 pub(crate) const QUICK: Duration = Duration::from_micros(500);
-/// The maximum size of the entries in a job that may run inline.
-pub(crate) const SMALL_BYTES: usize = 32 << 10;
 /// Longer jobs and pauses count as this long, so that a single outlier does not decide.
 const SAMPLE_MAX: Duration = Duration::from_millis(2);
 /// Each sample has this share in the averages.

@@ -2,11 +2,8 @@
 //!
 //! A few threads are fastest while the data is cached. Once many reads wait for the disk, these
 //! threads pass their reads on to a larger group, so that the disk has enough concurrent requests.
-//! While reads are light work (`pace.rs`), the driver's thread serves them itself.
 
 use crate::node::failure::FailureReporter;
-use crate::node::threads::inline::{InlineJobs, Place};
-use crate::node::threads::pace::Pace;
 use flume::{Receiver, Sender, bounded, unbounded};
 use parking_lot::Mutex;
 use replica::internal::driver::ReadWaiter;
@@ -15,7 +12,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use storage::internal::DiskReads;
 
-const THREADS: usize = 3;
+/// One slow read must not block the others, even on a small machine.
+const THREADS_MIN: u32 = 3;
 /// Disks in a cloud need about this many concurrent reads to reach their rate.
 const DISK_THREADS: usize = 16;
 
@@ -27,26 +25,25 @@ const READS_PER_JOB: usize = 64;
 #[derive(Clone)]
 pub(crate) struct ReadQueue {
     jobs: Sender<Vec<ReadWaiter>>,
-    pace: Arc<Mutex<Pace>>,
     /// When a job was first seen waiting, if no thread has taken a job since.
     stuck_since: Arc<Mutex<Option<Instant>>>,
 }
 
 impl ReadQueue {
     /// Starts the threads. They are not joined, and end when the last client connection has closed.
-    pub(crate) fn start(failures: &FailureReporter) -> io::Result<ReadQueue> {
-        let ((sender, jobs), pace) = (unbounded(), Arc::<Mutex<Pace>>::default());
+    pub(crate) fn start(failures: &FailureReporter, parallelism: u32) -> io::Result<ReadQueue> {
+        let (sender, jobs) = unbounded();
         let threads = Arc::new(ReadThreads {
             disk_reads: Arc::default(),
             stuck_since: Arc::default(),
             disk_queue: OnceLock::new(),
             failures: failures.clone(),
         });
-        for _ in 0..THREADS {
-            let (threads, jobs, pace) = (threads.clone(), jobs.clone(), pace.clone());
-            failures.spawn("reads", move || threads.run(&jobs, &pace))?;
+        for _ in 0..parallelism.max(THREADS_MIN) {
+            let (threads, jobs) = (threads.clone(), jobs.clone());
+            failures.spawn("reads", move || threads.run(&jobs))?;
         }
-        Ok(ReadQueue { jobs: sender, pace, stuck_since: threads.stuck_since.clone() })
+        Ok(ReadQueue { jobs: sender, stuck_since: threads.stuck_since.clone() })
     }
 
     pub(crate) fn send(&self, mut reads: Vec<ReadWaiter>) {
@@ -54,22 +51,6 @@ impl ReadQueue {
             let rest = reads.split_off(reads.len().min(READS_PER_JOB));
             let _stopped = self.jobs.send(std::mem::replace(&mut reads, rest));
         }
-    }
-
-    /// Like [`send`](ReadQueue::send), but serves the reads inline if that is light work.
-    pub(crate) fn offer(&self, reads: Vec<ReadWaiter>, inline: &InlineJobs) {
-        if reads.len() > READS_PER_JOB || !self.pace.lock().is_light() {
-            return self.send(reads);
-        }
-        let queue = self.clone();
-        inline.push(move |place| match place {
-            Place::Inline => {
-                let began = Instant::now();
-                serve(reads);
-                queue.pace.lock().record(began, Instant::now());
-            }
-            Place::OwnThread => queue.send(reads),
-        });
     }
 
     /// The number of jobs that wait for a thread.
@@ -93,15 +74,13 @@ struct ReadThreads {
 }
 
 impl ReadThreads {
-    fn run(&self, jobs: &Receiver<Vec<ReadWaiter>>, pace: &Mutex<Pace>) {
+    fn run(&self, jobs: &Receiver<Vec<ReadWaiter>>) {
         for job in jobs {
             *self.stuck_since.lock() = None;
             if self.disk_reads.are_frequent() {
                 self.pass_on(job);
             } else {
-                let began = Instant::now();
                 self.disk_reads.record(serve(job));
-                pace.lock().record(began, Instant::now());
             }
         }
     }

@@ -64,7 +64,7 @@ impl Forwarder for OneCall<'_> {
         }
         let time_to_apply = time_to_apply(&request);
         let (answer, response) = PendingResponse::new(self.ticket.caller().source.clone());
-        self.ticket.attempt(request, answer);
+        self.ticket.attempt(request, self.may_forward, answer);
         // Expensive reads have their own time limit.
         if !is_write {
             return response.await;

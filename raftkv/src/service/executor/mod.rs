@@ -161,7 +161,6 @@ impl Executor {
             address,
             &self.credentials,
             remaining(),
-            None,
         ))
         .await
         {

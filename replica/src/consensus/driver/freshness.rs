@@ -1,9 +1,9 @@
 //! Tracks how old the state is, for stale reads with a maximum age.
 //!
 //! A leader announces its commit index c. Let t be the last moment at which that leader had
-//! certainly not been deposed. No entry after c was committed before t. Once this node has applied
-//! c, its state is therefore at least as new as the cluster's state at t. A leader uses its own
-//! commit index in the same way.
+//! certainly not been deposed, and had promised no later entry (`writes/promises.rs`). No entry after c was
+//! committed before t. Once this node has applied c, its state is therefore at least as new as the
+//! cluster's state at t. A leader uses its own commit index in the same way.
 //!
 //! This reasoning holds only if the leader knows which entries are committed. A leader knows that
 //! once it has committed an entry of its own term (Raft §8). Until then, it knows only the commit

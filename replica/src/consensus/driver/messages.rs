@@ -4,7 +4,7 @@
 use super::freshness::LeaderCommit;
 use super::{Driver, Host};
 use protocol::internal::replica::{ReplicaMessage, replica_message};
-use raft::{Event, Instant, Message, NodeId, Role, Term};
+use raft::{Event, Instant, LogIndex, Message, NodeId, Promise, Role, Term};
 use std::time::Duration;
 
 impl<H: Host> Driver<H> {
@@ -48,6 +48,9 @@ impl<H: Host> Driver<H> {
             Some(replica_message::Body::Backlog(backlog)) => self.on_backlog(now, from, backlog),
             Some(replica_message::Body::Probe(probe)) => self.on_probe(now, from, probe),
             Some(replica_message::Body::ProbeReply(reply)) => self.on_probe_reply(now, from, reply),
+            Some(replica_message::Body::Promised(index)) => {
+                self.on_promise(now, Promise { term, index: LogIndex(index) })
+            }
             None => self.dropped_messages += 1,
         }
     }
@@ -61,39 +64,34 @@ impl<H: Host> Driver<H> {
                 .cached(entries)
                 .expect("the core names only cached entries; loaded ones are in the message already");
         }
-        // A leader that steps down sends its last appends when it is no longer the leader.
-        let is_append = matches!(message.body, raft::Body::Append { .. });
-        message.marks = self.timestamp_echoes.of_message(
-            now,
-            to,
-            if is_append { self.leadership_uncertainty(now) } else { Duration::ZERO },
-        );
+        let doubt = if let raft::Body::Append { commit, .. } = message.body {
+            // A leader that steps down sends its last appends when it is no longer the leader.
+            self.last_complete_at(now, commit).map_or(Duration::MAX, |at| now.since(at))
+        } else {
+            Duration::ZERO
+        };
+        message.marks = self.timestamp_echoes.of_message(now, to, doubt);
         match self.signed_vote_for(to, &message) {
             Some(signed_vote) => self.host.send_signed(to, message, signed_vote),
             None => self.host.send(to, message),
         }
     }
 
-    /// Returns the last instant at which this node was certainly the leader, or `None` if it is not
-    /// the leader.
-    pub(super) fn last_confirmed_leadership(&self, now: Instant) -> Option<Instant> {
+    /// Returns the last instant at which no node can have applied an entry after `commit`, or `None` if this node is
+    /// not the leader. Up to then, this node was certainly the leader and had promised no such entry.
+    fn last_complete_at(&self, now: Instant, commit: LogIndex) -> Option<Instant> {
         let status = self.node.status();
         if status.role != Role::Leader {
             return None;
         }
-        self.timestamp_echoes.last_confirmed_leadership(now, status.id, status.term, status.membership)
+        let led = self.timestamp_echoes.last_confirmed_leadership(now, status.id, status.term, status.membership)?;
+        Some(self.promises.first_beyond(commit).map_or(led, |promised| promised.min(led)))
     }
 
-    /// How long this node may have been deposed without knowing.
-    pub(super) fn leadership_uncertainty(&self, now: Instant) -> Duration {
-        self.last_confirmed_leadership(now).map_or(Duration::MAX, |led| now.since(led))
-    }
-
-    /// Records a leader's own commit index, as of the last instant at which it was certainly the
-    /// leader.
+    /// Records a leader's own commit index.
     pub(super) fn record_own_commit(&mut self, now: Instant) {
-        if let Some(at) = self.last_confirmed_leadership(now) {
-            let status = self.node.status();
+        let status = self.node.status();
+        if let Some(at) = self.last_complete_at(now, status.commit) {
             let announced = LeaderCommit { at, term: status.term, commit: status.commit };
             self.freshness.on_leader_commit(announced, self.applied, self.node.log());
         }

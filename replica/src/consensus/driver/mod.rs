@@ -7,8 +7,7 @@
 //! Writes are batched by draining the inbox. The caller passes all pending inputs
 //! to [`Driver::handle`], then calls [`Driver::flush`], which proposes all collected writes as one
 //! entry and requests one read index for all collected reads. More requests arrive while the log
-//! thread is busy with an fdatasync, so batches grow with the load. Some batches also wait briefly
-//! for further commands (`limits/batching.rs`).
+//! thread is busy with an fdatasync, so batches grow with the load.
 //!
 //! Invariants:
 //! - A write's *waiter*, the callback that responds to the client, is called exactly once. Either
@@ -60,7 +59,6 @@ use expiry::LeaseExpiry;
 use format::Formats;
 use freshness::FreshnessTracker;
 use limits::backlog::Backlogs;
-use limits::batching::BatchTimer;
 use limits::compaction::Space;
 use limits::log_purge::LogPurge;
 use limits::log_retention::LogRetention;
@@ -81,6 +79,7 @@ use time::wall_clock::WallClocks;
 use timestamp_echoes::TimestampEchoes;
 use writes::early_renewals::Renewals;
 use writes::forwarding::{Incoming, Outgoing};
+use writes::promises::OpenPromises;
 
 /// How long a write may wait on a node that lost leadership before its outcome is reported as
 /// unknown.
@@ -97,7 +96,6 @@ pub struct Driver<H> {
     sizes: DriverSizes,
     actions: Actions,
     batch: BatchEncoder,
-    batch_timer: BatchTimer,
     batch_waiters: Vec<WriteWaiter>,
     /// See [`EntryWaiters::repeatable`].
     batch_repeatable: Vec<usize>,
@@ -124,6 +122,7 @@ pub struct Driver<H> {
     housekeeping_at: Instant,
     dropped_messages: u64,
     freshness: FreshnessTracker,
+    promises: OpenPromises,
     timestamp_echoes: TimestampEchoes,
     membership_changes: MembershipChanges,
     formats: Formats,
@@ -170,7 +169,6 @@ impl<H: Host> Driver<H> {
             sizes,
             actions: Actions::default(),
             batch: BatchEncoder::new(),
-            batch_timer: BatchTimer::default(),
             batch_waiters: Vec::new(),
             batch_repeatable: Vec::new(),
             batch_cost: Cost::default(),
@@ -193,6 +191,7 @@ impl<H: Host> Driver<H> {
             housekeeping_at: now + HOUSEKEEPING_INTERVAL,
             dropped_messages: 0,
             freshness: FreshnessTracker::default(),
+            promises: OpenPromises::default(),
             timestamp_echoes,
             membership_changes: MembershipChanges::default(),
             formats,
@@ -239,7 +238,6 @@ impl<H: Host> Driver<H> {
             self.node.next_deadline(),
             self.next_expiry(),
             self.backlogs.next_deadline(),
-            self.batch_due(),
             self.outgoing.due(),
             self.early_renewals_due(),
         ];
@@ -324,10 +322,11 @@ impl<H: Host> Driver<H> {
     /// Starts the collected writes and reads, and everything that is due.
     pub fn flush(&mut self, now: Instant) {
         self.clock.advance(now);
+        self.allow_shortcuts();
         self.follow_wall_clock(now);
         self.forward_collected(now);
         self.admit_queued(now);
-        self.propose_if_due(now);
+        self.propose_batch(now);
         self.report_declined();
         self.apply_more(now);
         self.report_backlog(now);
@@ -350,6 +349,7 @@ impl<H: Host> Driver<H> {
         if self.node.next_deadline().is_some_and(|deadline| deadline <= now) {
             self.step(now, Event::Wake);
         }
+        self.send_promises(now);
         self.record_own_commit(now);
         if let Some(at) = self.freshness.fresh_at() {
             self.host.fresh(at);
@@ -370,12 +370,6 @@ impl<H: Host> Driver<H> {
             self.refuse_overdue(now);
             self.host.measured(self.measurements(now));
         }
-    }
-
-    /// Whether writes have been admitted that are not in the log yet.
-    #[must_use]
-    pub fn has_batch(&self) -> bool {
-        !self.batch.is_empty()
     }
 
     /// The core, for inspection.
@@ -434,7 +428,8 @@ impl<H: Host> Driver<H> {
                 mark: persist.mark,
             });
         }
-        if let Some(changed) = actions.changed.take() {
+        let changed = actions.changed.take();
+        if let Some(changed) = changed {
             self.placement.on_leader(now, changed.leader);
             self.on_role_change(changed);
             self.begin_certificate(changed);
@@ -444,6 +439,7 @@ impl<H: Host> Driver<H> {
             self.on_proposal(now, answer);
         }
         if let Some(index) = actions.committed.take() {
+            self.promises.on_committed(index);
             self.host.committed(index);
         }
         if let Some(range) = actions.apply.take() {
@@ -460,6 +456,9 @@ impl<H: Host> Driver<H> {
             for waiter in self.reads_awaiting_index.remove(&token).unwrap_or_default() {
                 waiter(Err(ReadRefusal::NotLeader { leader }));
             }
+        }
+        if changed.is_some() {
+            self.refuse_uncommitted_reads();
         }
         for load in actions.load.drain(..) {
             self.host.load(load);
@@ -518,6 +517,7 @@ impl<H: Host> Driver<H> {
         }
         self.outgoing.release_renewals();
         self.renewals.on_role_change();
+        self.promises = OpenPromises::default();
         self.backlogs.forget_followers();
         if changed.role == Role::Leader {
             self.begin_accepting(changed.term);

@@ -1,6 +1,6 @@
 //! Holds reads until their read index is known.
 
-use super::{Driver, Host, ReadWaiter};
+use super::{Driver, Host, ReadRefusal, ReadWaiter};
 
 impl<H: Host> Driver<H> {
     /// Stores the waiters of the next read index under a new token.
@@ -16,6 +16,15 @@ impl<H: Host> Driver<H> {
             self.host.serve(waiters);
         } else {
             self.reads_awaiting_apply.entry(ready.index).or_default().extend(waiters);
+        }
+    }
+
+    /// Called when the leader has changed. A read index may have been a promise, and the next leader's log may never
+    /// reach it.
+    pub(super) fn refuse_uncommitted_reads(&mut self) {
+        let status = self.node.status();
+        for waiter in self.reads_awaiting_apply.split_off(&status.commit.next()).into_values().flatten() {
+            waiter(Err(ReadRefusal::NotLeader { leader: status.leader }));
         }
     }
 }

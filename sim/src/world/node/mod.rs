@@ -192,8 +192,6 @@ pub(crate) struct Process {
     pub(crate) connected: BTreeMap<NodeId, u64>,
     /// The watchers.
     pub(crate) watches: Watches,
-    /// When the driver has begun its oldest batch that is not proposed yet.
-    pub(crate) batch_since: Option<Time>,
     pub(crate) linked: LinkedMembers,
     /// The latest result of `linked`.
     pub(crate) links: PeerSet,
@@ -437,7 +435,6 @@ impl Node {
             tasks: Tasks::default(),
             disk_rooms: [None; 2],
             is_short_of_space: false,
-            batch_since: None,
             watches: Watches::default(),
             linked: LinkedMembers::new(links.clone()),
             links,

@@ -228,11 +228,11 @@ impl ServiceHost for SimServiceHost {
     }
 }
 
-/// Pairs of clients share a name, and some pairs share an address too.
+/// Pairs of clients share a name, and some pairs share an address too. A third of the clients are of an older version.
 pub(super) fn source_of(client: usize) -> Arc<Source> {
     let port = u8::try_from(client).expect("there are few clients");
     let address = SocketAddr::from(([10, 0, 0, port / 3], port.into()));
-    Arc::new(Source::new(Some(user_name(client / 2).into()), Some(address)))
+    Arc::new(Source::new(Some(user_name(client / 2).into()), Some(address)).with_forwarding(client % 3 != 1))
 }
 
 fn refusal_of(error: QueryError) -> Refused {

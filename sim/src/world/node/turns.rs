@@ -12,7 +12,7 @@ use protocol::internal::replica::{ReplicaMessage, replica_message::Body};
 use raft::{Changed, FetchSnapshot, Message, NodeId, Role};
 use replica::internal::driver::Input;
 use std::time::Duration;
-use storage::internal::FORMAT_WITH_FORWARDING;
+use storage::internal::{FORMAT_WITH_FORWARDING, FORMAT_WITH_SHORTCUTS};
 use transport::InboundPermit;
 use transport::{Verdict, decode_message, encode_message};
 
@@ -80,8 +80,7 @@ impl World {
         process.host.set_wall_clock(wall_ms);
         process.host.set_reader(process.machine.reader());
         process.host.set_disconnected(self.network.settings.loss > 0 && self.random.chance(100));
-        // A waiting batch may have been admitted before the disk was full.
-        let mut full_in = process.leads_with_full_disk().filter(|_| !process.driver.has_batch());
+        let mut full_in = process.leads_with_full_disk();
         let mut taken = 0;
         while taken < drain_max {
             let Some(mut input) = process.inbox.pop_front() else { break };
@@ -97,8 +96,6 @@ impl World {
         process.driver.flush(local);
         self.counters.add("admission: writes waited for the window", process.driver.has_queued_writes().into());
         let due = clock.when(process.driver.next_deadline());
-        let since = process.batch_since.unwrap_or(now);
-        process.batch_since = process.driver.has_batch().then_some(since);
         let more = !process.inbox.is_empty();
         self.trace.note(now, 1, node as u64);
         self.checks.stepped(node, *generation, process.driver.core());
@@ -111,7 +108,7 @@ impl World {
                 self.check_no_growth(node, term, &job.entries);
             }
             if let HostRequest::Persist(job) = &request {
-                self.checks.proposed(since, &job.entries);
+                self.checks.proposed(now, &job.entries);
             }
             self.execute_request(node, request);
         }
@@ -208,11 +205,14 @@ impl World {
             Some(Body::Writes(_)) => "forwarding: a batch of commands was sent",
             Some(Body::Declined(_)) => "forwarding: the leader declined commands",
             Some(Body::Probe(_) | Body::ProbeReply(_)) => "leadership: a probe or its reply was sent",
+            Some(Body::Promised(_)) => "commit: the leader sent a promise",
             Some(Body::Backlog(_)) | None => "admission: a follower reported its backlog",
         });
         let (is_linked, to) = (self.accepts_peer(from, to), index_of(to));
         // A released version would close the connection.
-        assert!(self.checks.model().format >= FORMAT_WITH_FORWARDING, "node {}: sends {message:?} too early", from + 1);
+        let is_promise = matches!(message.body, Some(Body::Promised(_)));
+        let format = if is_promise { FORMAT_WITH_SHORTCUTS } else { FORMAT_WITH_FORWARDING };
+        assert!(self.checks.model().format >= format, "node {}: sends {message:?} too early", from + 1);
         self.trace_line(format_args!("{} → {}: {message:?}", from + 1, to + 1));
         let copies = match self.network.delivery(from, to) {
             Delivery::Cut | Delivery::Lost => [None, None],

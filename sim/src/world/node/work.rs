@@ -15,8 +15,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use storage::state::StateMachine;
 
-/// The duration of a log flush.
-const FLUSH_TIME: (Duration, Duration) = (Duration::from_micros(100), Duration::from_millis(8));
 /// The duration of an apply job.
 const APPLY_TIME: (Duration, Duration) = (Duration::from_micros(10), Duration::from_millis(2));
 /// The duration of a snapshot transfer.
@@ -33,7 +31,7 @@ impl World {
 
     fn start_log_work(&mut self, node: usize) {
         let now = self.schedule.now();
-        let delay = self.random.latency(FLUSH_TIME.0, FLUSH_TIME.1);
+        let delay = self.random.latency(self.settings.flush_time.0, self.settings.flush_time.1);
         let stall = self.nodes[node].stalled_until.since(now);
         let Some(process) = &mut self.nodes[node].process else { return };
         if process.log_work.is_none() && process.take_log_work().is_some() {

@@ -13,10 +13,18 @@ use bytes::BytesMut;
 use pki::Role;
 use prost::Message as _;
 use protocol::Request;
+use protocol::internal::replica::ClientHello;
 use protocol::proto::client as wire;
 use quinn::Connection;
 use std::net::SocketAddr;
 use std::time::Duration;
+
+/// What a client sends before the node has replied.
+#[derive(Clone, Copy, Default)]
+struct Greeting<'a> {
+    wants_forwarding: bool,
+    early: Option<&'a Request>,
+}
 
 impl ClientConnection {
     /// Dials `address` (`host:port`), checks the node's identity, and exchanges Hello. If a name
@@ -30,12 +38,12 @@ impl ClientConnection {
         credentials: &Credentials,
         timeout: Duration,
     ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
-        ClientConnection::connect_to_port(Protocol::Client, PathOrder::UdpFirst, address, credentials, timeout, None)
-            .await
+        ClientConnection::connect_to_port(Protocol::Client, PathOrder::UdpFirst, address, credentials, timeout).await
     }
 
-    /// Like [`connect`](ClientConnection::connect), but may send `early` together with the Hello,
-    /// which saves a round trip. The first call with an equal request gets its reply.
+    /// Like [`connect`](ClientConnection::connect), for a client that chooses the node for its
+    /// writes, so a follower forwards them. It may send `early` together with the Hello, which
+    /// saves a round trip. The first call with an equal request gets its reply.
     ///
     /// The node may execute the request even if connecting fails, so it must be harmless.
     ///
@@ -48,8 +56,8 @@ impl ClientConnection {
         timeout: Duration,
         early: Option<&Request>,
     ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
-        ClientConnection::connect_to_port(Protocol::Client, PathOrder::UdpFirst, address, credentials, timeout, early)
-            .await
+        let greeting = Greeting { wants_forwarding: true, early };
+        ClientConnection::dial(Protocol::Client, PathOrder::UdpFirst, address, credentials, timeout, greeting).await
     }
 
     /// Like [`connect`](ClientConnection::connect), for a member that dials the peer address of
@@ -62,8 +70,7 @@ impl ClientConnection {
         credentials: &Credentials,
         timeout: Duration,
     ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
-        ClientConnection::connect_to_port(Protocol::Peer, PathOrder::UdpFirst, address, credentials, timeout, None)
-            .await
+        ClientConnection::connect_to_port(Protocol::Peer, PathOrder::UdpFirst, address, credentials, timeout).await
     }
 
     /// Connects to the member at `address` through the node at the other end of this connection. The
@@ -80,7 +87,8 @@ impl ClientConnection {
     ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
         let connecting = async {
             let path = relay::open(&self.inner.connection, address).await?;
-            ClientConnection::connect_on(path, Protocol::Client, address, self.remote, credentials, None).await
+            ClientConnection::connect_on(path, Protocol::Client, address, self.remote, credentials, Greeting::default())
+                .await
         };
         let late = |_| Err(ConnectError::TimedOut { address: address.to_owned(), after: timeout });
         tokio::time::timeout(timeout, connecting).await.unwrap_or_else(late)
@@ -94,16 +102,26 @@ impl ClientConnection {
         address: &str,
         credentials: &Credentials,
         timeout: Duration,
-        early: Option<&Request>,
+    ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
+        ClientConnection::dial(port, order, address, credentials, timeout, Greeting::default()).await
+    }
+
+    async fn dial(
+        port: Protocol,
+        order: PathOrder,
+        address: &str,
+        credentials: &Credentials,
+        timeout: Duration,
+        greeting: Greeting<'_>,
     ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
         let limit = TimeLimit::new(timeout);
         let remotes = limit.look_up(address).await?;
         // With several addresses, every connection that loses the race would send the request too.
-        let early = early.filter(|_| remotes.len() == 1);
+        let early = greeting.early.filter(|_| remotes.len() == 1);
         let attempt = |remote| {
             udp_or_tcp(address, remote, order, move |path: Path| {
                 let early = early.filter(|_| !path.is_tunnel());
-                ClientConnection::connect_on(path, port, address, remote, credentials, early)
+                ClientConnection::connect_on(path, port, address, remote, credentials, Greeting { early, ..greeting })
             })
         };
         let used = credentials.current();
@@ -121,7 +139,7 @@ impl ClientConnection {
         address: &str,
         remote: SocketAddr,
         credentials: &Credentials,
-        early: Option<&Request>,
+        Greeting { wants_forwarding, early }: Greeting<'_>,
     ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
         let connection = path.handshake(quic::dial_config(port, credentials), address, remote).await?;
         let peer = check_node(&connection, credentials, address)?;
@@ -130,7 +148,7 @@ impl ClientConnection {
         let mut out = BytesMut::new();
         let agent = concat!("raftkv ", env!("CARGO_PKG_VERSION")).to_owned();
         let hello = if port == Protocol::Peer { CLIENT_HELLO } else { kind::HELLO };
-        put_frame(&mut out, hello, 0, &wire::Hello { agent });
+        put_frame(&mut out, hello, 0, &ClientHello { agent, wants_forwarding });
         if let Some(request) = early {
             request.encode(&mut out, EARLY_REQUEST);
         }

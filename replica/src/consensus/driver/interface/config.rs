@@ -31,8 +31,8 @@ pub struct DriverSizes {
     pub apply_entries_max: u64,
     /// The age of a follower's unapplied entries from which the leader slows down.
     pub backlog_tolerated: Duration,
-    /// How long a batch may wait for the commit of the previous entry: see `limits/batching.rs`.
-    pub batch_wait_max: Duration,
+    /// Whether the core takes the shortcuts of `writes/promises.rs` once the format permits them.
+    pub takes_shortcuts: bool,
     /// How much the core's cache keeps of the entries that no node is known to need.
     pub spare_cache_bytes: usize,
     /// The most leases, and the most sessions, that one command expires.
@@ -56,11 +56,11 @@ pub struct DriverSizes {
 }
 
 impl DriverSizes {
-    /// Returns the sizes of a server. With the default sizes, which `compat` uses, every flush
-    /// proposes its batch, and only the core's limit evicts entries.
+    /// Returns the sizes of a server. The default sizes suit the hosts of `compat`, which
+    /// cannot send promises. With them, only the core's limit evicts entries.
     #[must_use]
     pub fn of_server() -> DriverSizes {
-        DriverSizes { batch_wait_max: Duration::from_millis(2), spare_cache_bytes: 1 << 20, ..DriverSizes::default() }
+        DriverSizes { takes_shortcuts: true, spare_cache_bytes: 1 << 20, ..DriverSizes::default() }
     }
 }
 
@@ -70,7 +70,7 @@ impl Default for DriverSizes {
             entry_bytes_max: 1 << 20,
             apply_entries_max: 4096,
             backlog_tolerated: Duration::from_millis(200),
-            batch_wait_max: Duration::ZERO,
+            takes_shortcuts: false,
             spare_cache_bytes: usize::MAX,
             expired_max: 1_000,
             expired_keys_max: 10_000,

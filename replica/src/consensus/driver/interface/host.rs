@@ -69,8 +69,6 @@ pub trait Host {
     fn unsent_bytes(&self, _to: NodeId) -> usize {
         0
     }
-    /// Reports that a client of this follower waits until the follower knows that `index` is committed.
-    fn awaited(&mut self, _follower: NodeId, _index: LogIndex) {}
     /// Calls [`EarlyRenewals::answer`] on a thread that may wait for the disk.
     fn answer_renewals(&mut self, renewals: EarlyRenewals);
 

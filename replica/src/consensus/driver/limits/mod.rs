@@ -2,7 +2,6 @@
 //! the settings that change them.
 
 pub(super) mod backlog;
-pub(super) mod batching;
 pub(super) mod compaction;
 pub(super) mod log_purge;
 pub(super) mod log_retention;

@@ -8,6 +8,7 @@
 
 pub(super) mod early_renewals;
 pub(super) mod forwarding;
+pub(super) mod promises;
 
 use super::limits::scheduler::{Admitted, Cost, Demand, Offered};
 use super::{Driver, EntryWaiters, Host, ORPHAN_TIMEOUT, WriteRefusal, WriteRequest, WriteWaiter};
@@ -115,8 +116,6 @@ impl<H: Host> Driver<H> {
         self.batch_cost += cost;
         self.batch_values_in_memory = self.batch_values_in_memory.saturating_add(command.values_in_memory());
         self.batch.append_encoded(&command);
-        self.batch_timer.add(now, &command, self.sizes.batch_wait_max);
-        self.incoming.on_batched(&command);
         if command.is_repeatable() {
             self.batch_repeatable.push(self.batch_waiters.len());
         }
@@ -173,25 +172,11 @@ impl<H: Host> Driver<H> {
         newest(self).filter(|position| Some(*position) != before)
     }
 
-    /// Returns when the batch must be proposed, unless it is empty.
-    pub(super) fn batch_due(&self) -> Option<Instant> {
-        self.has_batch()
-            .then(|| self.node.status())
-            .and_then(|status| self.batch_timer.due(status.commit < status.log_last))
-    }
-
-    /// Proposes the batch if it is due. The core refuses it if this node is no longer the leader.
-    pub(super) fn propose_if_due(&mut self, now: Instant) {
-        if self.batch_due().is_some_and(|due| due <= now || self.node.status().role != Role::Leader) {
-            self.propose_batch(now);
-        }
-    }
-
+    /// Proposes the collected writes. The core refuses them if this node is no longer the leader.
     pub(super) fn propose_batch(&mut self, now: Instant) {
         if self.batch.is_empty() {
             return;
         }
-        self.batch_timer.on_sent(now);
         let payload = match self.batch_time(now) {
             Some(time_ms) => self.batch.take_at(time_ms),
             None => self.batch.take(),
@@ -211,7 +196,6 @@ impl<H: Host> Driver<H> {
         let cost = std::mem::take(&mut self.batch_cost);
         self.batch_values_in_memory = 0;
         self.renewals.on_proposal(answer.as_ref().ok().copied());
-        self.announce_waiting_followers(answer.as_ref().ok().map(|position| position.index));
         match answer {
             Ok(position) => {
                 self.forget_replaced(position.index);

@@ -2,12 +2,11 @@
 
 use super::held::HeldWrites;
 use super::pending::{Pending, PendingWrites};
-use crate::consensus::driver::limits::batching::BatchTimer;
 use crate::consensus::driver::{Driver, Host, ORPHAN_TIMEOUT, WriteRefusal, WriteRequest};
 use protocol::internal::replica::{Declined, ReplicaMessage, Writes, replica_message::Body};
 use raft::{Instant, NodeId, Role, Term};
 use std::time::Duration;
-use storage::internal::{BatchEncoder, FORMAT_WITH_FORWARDING, ForwardTag};
+use storage::internal::{BatchEncoder, ForwardTag};
 
 /// A follower that has waited this long asks whether a message was lost.
 const PROBE_AFTER: Duration = Duration::from_millis(250);
@@ -23,7 +22,6 @@ pub(in crate::consensus::driver) struct Outgoing {
     /// The writes that are collected for the next batch.
     unsent: Vec<WriteRequest>,
     held: HeldWrites,
-    timer: BatchTimer,
     batch: BatchEncoder,
     /// The keys of the callers of the commands in the batch.
     callers: Vec<u32>,
@@ -41,7 +39,6 @@ impl Outgoing {
         Outgoing {
             unsent: Vec::new(),
             held: HeldWrites::default(),
-            timer: BatchTimer::default(),
             batch: BatchEncoder::new(),
             callers: Vec::new(),
             next_number: 0,
@@ -51,9 +48,9 @@ impl Outgoing {
         }
     }
 
-    /// Returns when the collected writes must be sent, if there are any.
+    /// Returns when to look again whether the link has room for the held writes.
     pub(in crate::consensus::driver) fn due(&self) -> Option<Instant> {
-        self.timer.due(false).into_iter().chain(self.held.due).min()
+        self.held.due
     }
 
     /// Returns the writes that an apply job must look for, if there are any.
@@ -92,25 +89,24 @@ impl<H: Host> Driver<H> {
     /// Accepts a write that may be forwarded.
     pub(in crate::consensus::driver) fn on_forwardable(&mut self, now: Instant, request: WriteRequest) {
         let is_renewal_at_risk = request.command.is_renewal() && !self.is_current(now, RENEWAL_AGE_MAX);
-        if self.node.status().role == Role::Leader || request.command.session().is_some() || is_renewal_at_risk {
+        let is_in_format = self.formats.in_effect >= request.command.forwarding_format();
+        if self.node.status().role == Role::Leader || !is_in_format || is_renewal_at_risk {
             return self.on_write(now, request);
         }
         if self.outgoing.held.due.is_some() && !request.command.is_renewal() {
             return self.outgoing.held.hold(now, request, self.sizes.queue_bytes_max);
         }
-        self.outgoing.timer.add(now, &request.command, self.sizes.batch_wait_max);
         self.outgoing.unsent.push(request);
     }
 
-    /// Sends the collected writes, if they are due.
+    /// Sends the collected writes.
     pub(in crate::consensus::driver) fn forward_collected(&mut self, now: Instant) {
         if self.outgoing.has_renewals && !self.is_current(now, RENEWAL_AGE_MAX) {
             self.outgoing.release_renewals();
         }
-        if self.outgoing.due().is_none_or(|due| due > now) {
+        if self.outgoing.unsent.is_empty() && self.outgoing.due().is_none_or(|due| due > now) {
             return;
         }
-        self.outgoing.timer.on_sent(now);
         let mut unsent = std::mem::take(&mut self.outgoing.unsent);
         let target = self.forwarding_target(now);
         let room = |(leader, _)| self.sizes.entry_bytes_max.saturating_sub(self.host.unsent_bytes(leader));
@@ -140,11 +136,12 @@ impl<H: Host> Driver<H> {
     /// Returns the leader and its term, if this node can expect to apply the leader's next entries soon.
     fn forwarding_target(&self, now: Instant) -> Option<(NodeId, Term)> {
         let status = self.node.status();
-        let is_ready = status.role == Role::Follower
-            && self.formats.in_effect >= FORMAT_WITH_FORWARDING
-            && self.is_current(now, self.config.election_timeout.max(AGE_TOLERATED))
-            && !status.installing_snapshot;
+        let is_ready = status.role == Role::Follower && self.keeps_up(now) && !status.installing_snapshot;
         status.leader.filter(|_| is_ready).map(|leader| (leader, status.term))
+    }
+
+    fn keeps_up(&self, now: Instant) -> bool {
+        self.is_current(now, self.config.election_timeout.max(AGE_TOLERATED))
     }
 
     fn is_current(&self, now: Instant, age_max: Duration) -> bool {
@@ -153,12 +150,13 @@ impl<H: Host> Driver<H> {
 
     /// Sends the batch, which may be empty. Returns false if it was certainly not sent.
     fn send_writes(&mut self, leader: NodeId, term: Term, first: u64) -> bool {
+        let limits_digest = self.limits_digest();
         let Outgoing { batch, callers, pending, .. } = &mut self.outgoing;
         let writes = Writes {
             process: pending.process,
             first,
             oldest: pending.lock().first_key_value().map_or(first, |(number, _)| *number),
-            limits_digest: self.settings.limits_digest,
+            limits_digest,
             batch: if batch.is_empty() { bytes::Bytes::new() } else { batch.take() },
             callers: std::mem::take(callers),
         };
@@ -203,6 +201,10 @@ impl<H: Host> Driver<H> {
             self.outgoing.stalled_at = Some(now);
         }
         self.outgoing.held.refuse_overdue(now);
+        if !self.keeps_up(now) {
+            // Their clients can learn the outcome from a node that works better.
+            self.outgoing.give_up(|pending| pending.request.command.is_repeatable());
+        }
         // Every write that follows a large delete waits for it too.
         let was_stalled = self.outgoing.stalled_at.is_some_and(|at| now.since(at) <= ORPHAN_TIMEOUT);
         self.outgoing.give_up(|pending| {

@@ -4,7 +4,7 @@ use crate::consensus::driver::{Driver, Host, WriteRefusal, WriteRequest};
 use parking_lot::Mutex;
 use protocol::internal::replica::{Declined, Numbers, ReplicaMessage, Writes, replica_message::Body};
 use protocol::internal::{CallerKey, Source};
-use raft::{Instant, LogIndex, NodeId, Term};
+use raft::{Instant, NodeId, Term};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use storage::internal::{EncodedCommand, ForwardTag};
@@ -16,8 +16,6 @@ pub(in crate::consensus::driver) struct Incoming {
     senders: BTreeMap<u64, Sender>,
     /// The commands that were refused since the last report. Their waiters add them.
     refused: Arc<Mutex<Vec<ForwardTag>>>,
-    /// The members that have a command in the batch.
-    in_batch: Vec<NodeId>,
 }
 
 /// One process of a follower.
@@ -51,15 +49,6 @@ impl Incoming {
         assert!(self.term < Some(term), "this node has become the leader in term {term} after {:?}", self.term);
         *self = Incoming { term: Some(term), ..Incoming::default() };
     }
-
-    /// Records that a command has been added to the batch.
-    pub(in crate::consensus::driver) fn on_batched(&mut self, command: &EncodedCommand) {
-        if let Some(sender) = command.tag().and_then(|tag| self.senders.get(&tag.process))
-            && !self.in_batch.contains(&sender.node)
-        {
-            self.in_batch.push(sender.node);
-        }
-    }
 }
 
 impl<H: Host> Driver<H> {
@@ -79,11 +68,12 @@ impl<H: Host> Driver<H> {
         let Some((commands, end)) = commands_of(writes) else {
             return tracing::warn!(peer = %from, "a follower has forwarded a malformed batch");
         };
+        let has_same_limits = limits_digest == self.limits_digest();
         let senders = &mut self.incoming.senders;
         if senders.len() >= self.sizes.senders_max && !senders.contains_key(&process) {
             return self.send_declined(from, term, process, vec![Numbers { first: oldest, end }]);
         }
-        if limits_digest != self.settings.limits_digest && !senders.contains_key(&process) {
+        if !has_same_limits && !senders.contains_key(&process) {
             tracing::info!(
                 peer = %from,
                 "a follower has other limits than this leader, so forwarding its writes costs more; if this lasts, give all nodes the same `api.delete_keys_max`, and set the limits with `raftkv-cli settings set`"
@@ -106,9 +96,7 @@ impl<H: Host> Driver<H> {
         }
         // The follower has checked the commands against its own limits, so these must equal the leader's.
         // A member that is being removed may never apply the entry.
-        let is_acceptable = limits_digest == self.settings.limits_digest
-            && self.node.status().membership.contains(from)
-            && !self.is_draining;
+        let is_acceptable = has_same_limits && self.node.status().membership.contains(from) && !self.is_draining;
         let missed = std::mem::replace(&mut sender.next, end);
         sender.decline(missed, if is_acceptable { first } else { end });
         let source = sender.source.clone();
@@ -151,13 +139,6 @@ impl<H: Host> Driver<H> {
         let body = Some(Body::Declined(Declined { process, numbers }));
         // The follower asks again if this message is lost.
         self.host.send_to_replica(to, ReplicaMessage { term: term.0, body });
-    }
-
-    /// Tells the host which followers wait for the batch, if it was proposed at an index.
-    pub(in crate::consensus::driver) fn announce_waiting_followers(&mut self, index: Option<LogIndex>) {
-        for follower in self.incoming.in_batch.drain(..) {
-            index.inspect(|index| self.host.awaited(follower, *index));
-        }
     }
 }
 

@@ -13,7 +13,8 @@
 //! | applies an entry of a later term first | was not applied, and is refused in the same way |
 //! | installs a snapshot, stops, or has waited too long | has an unknown outcome |
 //!
-//! The follower stops waiting for a renewal as soon as its leader changes or its state gets old.
+//! The follower stops waiting for a renewal as soon as its leader changes or its state gets old. It
+//! stops waiting for any other repeatable command once it is too far behind to forward new commands.
 //!
 //! Messages may be lost, duplicated and reordered. The leader declines every number that a later
 //! message has overtaken, and a follower that has waited for a while sends an empty message for that
