@@ -200,9 +200,11 @@ async fn every_command_works_behind_a_balancer_for_tcp_or_udp() {
     };
     for (endpoint, key) in [(tcp.address.as_str(), "tcp"), ("10.0.0.254:7000", "udp")] {
         let logs: String = (0..6).map(|_| run(&cluster, endpoint, &format!("put {key} value -v"))).collect();
-        assert!(logs.contains("path=\"relay\"") && logs.contains(&format!("path=\"{key}\"")), "{logs}");
+        assert!(logs.contains(&format!("path=\"{key}\"")), "{logs}");
         assert_eq!(cluster.client().get(key).await.unwrap().kv.unwrap().version, 6);
-        assert!(run(&cluster, endpoint, "status -o table").contains("3 of 3 voters work"));
+        // A follower forwards a put, but only each node itself can report its status.
+        let logs = run(&cluster, endpoint, "status -o table -v");
+        assert!(logs.contains("3 of 3 voters work") && logs.contains("path=\"relay\""), "{logs}");
         for line in [&format!("snapshot save {key}"), "lock name -- true", "cert renew --ca out/ca", "leader transfer"]
         {
             run(&cluster, endpoint, line);
