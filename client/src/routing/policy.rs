@@ -59,16 +59,16 @@ const _: () = assert!(DIAL_FIRST.as_nanos() < DIAL_MAX.as_nanos());
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum Purpose {
-    /// A write that is sent to the leader, once.
+    /// A write that is sent once.
     Write,
-    /// An idempotent write. It is sent to the leader until there is a response.
+    /// An idempotent write. It is sent until there is a response.
     RepeatableWrite,
     /// Opens a session. This is like [`Purpose::RepeatableWrite`], but gives up as soon as a node
     /// reports that it is unavailable, because writes can be sent without a session.
     OpenSession,
     /// A read that any node can serve.
     Read,
-    /// A read that is sent to the leader if the leader is known, and otherwise to any node.
+    /// A read that is sent to the node for writes (`nearest.rs`) if that is known, and otherwise to any node.
     LeaseRead,
     /// A read that is sent only to the configured endpoints.
     StaleRead,
