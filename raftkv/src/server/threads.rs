@@ -14,7 +14,7 @@ use crate::node::threads::file_check::FileCheck;
 use crate::node::threads::log::{LogJob, LogWriter};
 use crate::node::threads::scrub::Scrubber;
 use crate::node::threads::space;
-use crate::node::threads::watches::{Gatherer, WatchNotifier};
+use crate::node::threads::watches::{WatchNotifier, gather};
 use crate::node::threads::worker::{JobReceiver, queue};
 use flume::{Receiver, Sender, unbounded};
 use parking_lot::Mutex;
@@ -122,9 +122,9 @@ pub(super) fn start(
     let failures = &server.failures;
     let reporting = || (server.inbox.clone(), failures.clone(), handles.metrics.clone());
     let mut threads = Vec::new();
-    let gatherer = Arc::new(Gatherer::new(server.watches.clone(), server.shared.clone(), failures.clone()));
-    let (watches, notifications) = WatchNotifier::new(gatherer.clone());
-    threads.push(failures.spawn("watches", move || gatherer.run(&notifications))?);
+    let (hub, watched, reporter) = (server.watches.clone(), server.shared.clone(), failures.clone());
+    let (watches, notifications) = WatchNotifier::new(hub.clone(), watched.clone());
+    threads.push(failures.spawn("watches", move || gather(&hub, &watched, &notifications, &reporter))?);
     let reader = log.reader();
     let apply = StateWriter {
         state,

@@ -9,7 +9,6 @@ use crate::node::certificates::clients::ClientCertificates;
 use crate::node::disk::state::NodeState;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
-use crate::node::threads::pace::QUICK;
 use crate::node::threads::watches::WatchNotifier;
 use crate::node::threads::worker::Worker;
 use flume::Receiver;
@@ -99,7 +98,7 @@ impl StateWriter {
         self.note_peers()?;
         let machine = self.state.machine();
         self.driver.push(Input::StateReplaced { facts: StateFacts::of(machine), settings: machine.settings().clone() });
-        self.watches.notify(false);
+        self.watches.notify();
         self.applied.notify();
         self.watches.access_changed();
         self.clients.follow_state();
@@ -117,7 +116,7 @@ impl StateWriter {
             shared.publish(machine);
             clients.follow_state();
             metrics.state_hashes.remember(Published::of(machine));
-            watches.notify(began.elapsed() <= QUICK);
+            watches.notify();
             applied.notify();
             applied.follow_deletes(&machine.reader());
             if machine.access().revision() != access {

@@ -5,7 +5,6 @@ pub(crate) mod disk;
 pub(crate) mod driver;
 pub(crate) mod file_check;
 pub(crate) mod log;
-mod pace;
 pub(crate) mod reads;
 pub(crate) mod scrub;
 pub(crate) mod space;

@@ -17,15 +17,10 @@
 //!
 //! If the gathering thread falls behind, the apply thread waits briefly, so that a saturated node
 //! delivers events before it accepts more writes. Gathering never waits for a client.
-//!
-//! While applying and gathering are both light work (`pace.rs`), the thread that applies a
-//! change gathers it too.
 
 use crate::node::failure::FailureReporter;
-use crate::node::threads::pace::Pace;
 use crate::node::watch_event::SharedEvent;
 use flume::{Receiver, Sender};
-use parking_lot::Mutex;
 use replica::internal::shared_state::SharedState;
 use replica::internal::watch::{self, WatchSizes};
 use std::cell::Cell;
@@ -46,38 +41,20 @@ pub(crate) fn new_hub(shared: &SharedState, ring_bytes: usize) -> WatchHub {
     WatchHub::new(shared.reader().revision(), WatchSizes { ring_bytes, ..WatchSizes::default() }, SharedEvent::new)
 }
 
-/// Turns applied changes into the events of the watch table.
-pub(crate) struct Gatherer {
+/// The gathering thread. Runs until the notifier is dropped, or until it finds that the state is damaged.
+pub(crate) fn gather(hub: &WatchHub, shared: &SharedState, notifications: &Receiver<()>, failures: &FailureReporter) {
+    while notifications.recv().is_ok() {
+        let mut parts = std::iter::from_fn(|| hub.gather(&shared.reader()).transpose());
+        if let Err(failure) = parts.try_for_each(|part| part.map(|part| hub.publish(part))) {
+            return failures.report(failure);
+        }
+    }
+}
+
+/// Tells the gathering thread about applied changes.
+pub(crate) struct WatchNotifier {
     hub: Arc<WatchHub>,
     shared: Arc<SharedState>,
-    failures: FailureReporter,
-    /// Locked while changes are gathered, because only one thread at a time may do that.
-    pace: Mutex<Pace>,
-}
-
-impl Gatherer {
-    pub(crate) fn new(hub: Arc<WatchHub>, shared: Arc<SharedState>, failures: FailureReporter) -> Gatherer {
-        Gatherer { hub, shared, failures, pace: Mutex::default() }
-    }
-
-    /// The gathering thread. Runs until the notifier is dropped.
-    pub(crate) fn run(&self, notifications: &Receiver<()>) {
-        while notifications.recv().is_ok() && self.gather(&mut self.pace.lock()) {}
-    }
-
-    /// Returns false if the state is damaged, in which case the node needs a repair.
-    fn gather(&self, pace: &mut Pace) -> bool {
-        let began = Instant::now();
-        let mut parts = std::iter::from_fn(|| self.hub.gather(&self.shared.reader()).transpose());
-        let gathered = parts.try_for_each(|part| part.map(|part| self.hub.publish(part)));
-        pace.record(began, Instant::now());
-        gathered.map_err(|failure| self.failures.report(failure)).is_ok()
-    }
-}
-
-/// Tells the gatherer about applied changes.
-pub(crate) struct WatchNotifier {
-    gatherer: Arc<Gatherer>,
     sender: Sender<()>,
     /// When the apply thread last waited for the gathering thread.
     waited_at: Cell<Option<Instant>>,
@@ -86,29 +63,20 @@ pub(crate) struct WatchNotifier {
 impl WatchNotifier {
     /// Creates the notifier and the gathering thread's receiver. The thread ends when the notifier
     /// is dropped.
-    pub(crate) fn new(gatherer: Arc<Gatherer>) -> (WatchNotifier, Receiver<()>) {
+    pub(crate) fn new(hub: Arc<WatchHub>, shared: Arc<SharedState>) -> (WatchNotifier, Receiver<()>) {
         let (sender, receiver) = flume::bounded(1);
-        (WatchNotifier { gatherer, sender, waited_at: Cell::new(None) }, receiver)
+        (WatchNotifier { hub, shared, sender, waited_at: Cell::new(None) }, receiver)
     }
 
-    /// Signals that entries were applied and published. If they have made few changes, they may be
-    /// gathered at once. Otherwise this waits briefly if gathering is far behind.
-    pub(crate) fn notify(&self, are_few: bool) {
-        let gatherer = &*self.gatherer;
-        if !gatherer.hub.needs_gathering() {
-            return;
-        }
-        if are_few
-            && self.sender.is_empty()
-            && let Some(mut pace) = gatherer.pace.try_lock().filter(|pace| pace.is_light())
-        {
-            gatherer.gather(&mut pace);
+    /// Signals that entries were applied and published. Waits briefly if gathering is far behind.
+    pub(crate) fn notify(&self) {
+        if !self.hub.needs_gathering() {
             return;
         }
         // If the channel is full, the thread has not received the last notification yet, and will
         // see this change too. If it is disconnected, the node is stopping.
         if self.sender.try_send(()).is_err()
-            && gatherer.shared.reader().is_gathering_behind()
+            && self.shared.reader().is_gathering_behind()
             && self.waited_at.get().is_none_or(|at| at.elapsed() >= GATHERING_WAIT_INTERVAL)
         {
             self.waited_at.set(Some(Instant::now()));
@@ -120,7 +88,7 @@ impl WatchNotifier {
     /// Wakes all watchers after users or roles have changed, so that they check their permissions
     /// again.
     pub(crate) fn access_changed(&self) {
-        self.gatherer.hub.wake_all();
+        self.hub.wake_all();
     }
 }
 
@@ -137,20 +105,17 @@ mod tests {
         let engine = RocksEngine::create(&folder.path().join("db"), &RocksOptions::default()).unwrap();
         let shared = Arc::new(SharedState::of(&StateMachine::open(engine, &bootstrap).unwrap()));
         let hub = Arc::new(new_hub(&shared, 1 << 20));
-        let (notifier, notifications) =
-            WatchNotifier::new(Arc::new(Gatherer::new(hub.clone(), shared, FailureReporter::new().0)));
-        notifier.notify(false);
+        let (notifier, notifications) = WatchNotifier::new(hub.clone(), shared);
+        notifier.notify();
         assert!(notifications.is_empty());
         let range = WatchedRange { start: "".into(), end: None };
         let watching = hub.add(WatchFilter { range, previous: false, puts: true, deletes: true }, 1, || 1);
-        notifier.notify(true);
-        assert!(notifications.is_empty(), "a few changes are gathered at once");
-        notifier.notify(false);
-        notifier.notify(false);
+        notifier.notify();
+        notifier.notify();
         assert_eq!(notifications.len(), 1);
         drop(watching);
         assert!(notifications.try_recv().is_ok());
-        notifier.notify(false);
+        notifier.notify();
         assert!(notifications.is_empty());
     }
 }
