@@ -73,7 +73,9 @@ impl Forwarder for OneCall<'_> {
             biased;
             response = response => response,
             _ = self.overdue(time_to_apply) => {
-                Err(outcome_unknown(&format!("the write was not committed within {} s", CALL_TIMEOUT.as_secs())))
+                // The other nodes may have committed it, for example if only this node's disk hangs.
+                let seconds = CALL_TIMEOUT.as_secs();
+                Err(outcome_unknown(&format!("this node has not applied the write within {seconds} s")))
             }
         }
     }

@@ -39,7 +39,7 @@ const DEADLINE_ERRORS: [(&str, &str); 4] = [
     ("Unavailable etcdserver: no leader has accepted the write in time", ETCD_NO_LEADER),
     ("Unavailable etcdserver: request timed out", ETCD_NO_LEADER),
     ("503 unavailable no leader has accepted the write in time", HTTP_NO_LEADER),
-    ("504 outcome_unknown the outcome of the write is unknown: the write was not committed", HTTP_NO_LEADER),
+    ("504 outcome_unknown the outcome of the write is unknown: this node has not applied", HTTP_NO_LEADER),
 ];
 const ETCD_NO_LEADER: &str = "Unavailable etcdserver: no leader";
 const HTTP_NO_LEADER: &str = "503 unavailable this node is not the leader, and it currently knows of no leader";
