@@ -31,10 +31,6 @@ use std::time::Duration;
 use storage::internal::KeyRange;
 use storage::state::{Change, ChangePosition, Changes, PartBounds, ReadError, Right};
 
-/// A watch that has just sent this many events in a row pauses for [`BURST_PAUSE`]. Each response
-/// has a fixed cost in the node and in the client, so a busy watch is cheaper with larger responses.
-const BURST_EVENTS_MIN: usize = 4;
-const BURST_PAUSE: Duration = Duration::from_millis(4);
 /// A client that takes longer to read a large part gives up its slot, and the rest is read again.
 const LARGE_PART_TIME_MAX: Duration = Duration::from_secs(1);
 /// A node reports progress only if its state is no older than this, or than the requested interval.
@@ -289,7 +285,6 @@ impl<H: WatchHost> Watch<H> {
                     let memory = self.reserve(granted, events.iter().map(|event| event.bytes).sum());
                     let memory = memory.inspect_err(|_| watching.put_back(first.revision))?;
                     let reply = sender.reply(through, events.iter().map(|event| &event.payload), false, memory);
-                    sender.burst_events += events.len();
                     // The events may be evicted from the ring during the wait, so do not hold them.
                     drop(events);
                     sender.send(reply).await?;
@@ -300,12 +295,7 @@ impl<H: WatchHost> Watch<H> {
             Step::Wait { through } if sender.is_progress_due() => {
                 sender.send_progress(through).await?;
             }
-            Step::Wait { .. } if sender.burst_events >= BURST_EVENTS_MIN => {
-                sender.burst_events = 0;
-                self.host.sleep(BURST_PAUSE).await;
-            }
             Step::Wait { .. } => {
-                sender.burst_events = 0;
                 // Changes to other keys do not wake this watch, so only the next step knows the progress.
                 let (woken, due) = (pin!(watching.woken()), pin!(sender.progress_due()));
                 let closed = pin!(sender.sink.closed().map(|()| End::Closed));
@@ -438,8 +428,6 @@ struct Sender<'a, H, S> {
     with_previous: bool,
     interval: Option<Duration>,
     next_progress: Option<Duration>,
-    /// The number of events that were sent since the watch last had to wait for an event.
-    burst_events: usize,
     catching_up: CatchingUp,
 }
 
@@ -454,7 +442,6 @@ impl<'a, H: WatchHost, S: WatchSink<H::Event>> Sender<'a, H, S> {
             with_previous,
             interval: watch.progress_interval,
             next_progress: None,
-            burst_events: 0,
             catching_up: CatchingUp::new(&watch.host.watches().sizes),
         };
         sender.send(sender.progress(revision)).await?;
