@@ -22,6 +22,8 @@ const HISTORY_BYTES: u64 = 2 << 20;
 
 /// A round trip that is this much longer than the shortest one shows a queue. RFC 9406 uses the same limit.
 const QUEUEING_MIN: Duration = Duration::from_millis(4);
+/// A queue grows and shrinks with the congestion window, so a round trip that is steady for this long shows none.
+const STEADY_TIME: Duration = Duration::from_secs(5);
 
 /// Creates the controllers for one kind of traffic.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,8 +48,36 @@ struct BoundedCubic {
     traffic: Traffic,
     loss: Loss,
     queue: Queue,
+    baseline: Baseline,
     /// Whether the average round trip shows a queue. Unlike single samples, it excludes the delay of acknowledgements.
     is_queueing: bool,
+}
+
+/// The average round trip of the path without a queue. quinn's own minimum never rises, so it would make a route that
+/// has become longer look like a queue until the connection ends.
+#[derive(Clone, Copy)]
+struct Baseline {
+    round_trip: Duration,
+    /// A round trip, and since when all others have been close to it.
+    steady: (Duration, Instant),
+}
+
+impl Baseline {
+    fn new(now: Instant) -> Baseline {
+        Baseline { round_trip: Duration::MAX, steady: (Duration::MAX, now) }
+    }
+
+    /// Records an average round trip, and returns whether it shows a queue.
+    fn record(&mut self, now: Instant, average: Duration) -> bool {
+        if average.abs_diff(self.steady.0) > QUEUEING_MIN {
+            self.steady = (average, now);
+        }
+        if average < self.round_trip || now.saturating_duration_since(self.steady.1) >= STEADY_TIME {
+            self.round_trip = average;
+            self.steady.1 = now;
+        }
+        average > self.round_trip + QUEUEING_MIN
+    }
 }
 
 /// Until when the path counts as free of a standing queue.
@@ -96,14 +126,16 @@ impl ControllerFactory for Traffic {
         // The first lost packet of a connection must not count as heavy loss.
         let loss = Loss { delivered_bytes: INITIAL_WINDOW_BYTES, lost_bytes: 0 };
         let cubic = Arc::new(cubic).build(now, mtu);
-        Box::new(BoundedCubic { cubic, traffic: *self, loss, queue: Queue::default(), is_queueing: false })
+        let (queue, baseline) = (Queue::default(), Baseline::new(now));
+        Box::new(BoundedCubic { cubic, traffic: *self, loss, queue, baseline, is_queueing: false })
     }
 }
 
 impl Controller for BoundedCubic {
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, is_app_limited: bool, round_trip: &RttEstimator) {
         self.loss.record(bytes, 0);
-        self.is_queueing = round_trip.get() > round_trip.min() + QUEUEING_MIN;
+        self.is_queueing = self.baseline.record(now, round_trip.get());
+        // This uses the shortest round trip ever. If a full queue could pass for none, no loss would drain it.
         self.queue.record(now, now.saturating_duration_since(sent), round_trip.min(), round_trip.get());
         self.cubic.on_ack(now, sent, bytes, is_app_limited, round_trip);
     }
@@ -167,6 +199,18 @@ mod tests {
         assert_eq!(window_after_loss(Traffic::PeerMessages, 7), INITIAL_WINDOW_BYTES);
         assert!(window_after_loss(Traffic::PeerMessages, 10) < INITIAL_WINDOW_BYTES);
         assert!(window_after_loss(Traffic::Other, 7) < INITIAL_WINDOW_BYTES);
+    }
+
+    #[test]
+    fn a_longer_route_stops_looking_like_a_queue_but_a_queue_does_not() {
+        let start = Instant::now();
+        let mut baseline = Baseline::new(start);
+        let mut is_queueing =
+            |second, ms| baseline.record(start + Duration::from_secs(second), Duration::from_millis(ms));
+        assert!(!is_queueing(0, 1));
+        assert!((1..6).all(|second| is_queueing(second, 30 + second % 2)));
+        assert!((6..30).all(|second| !is_queueing(second, 30 + second % 2)));
+        assert!((30..90).all(|second| is_queueing(second, 70 + 3 * (second % 4))));
     }
 
     #[test]
