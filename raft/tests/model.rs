@@ -10,7 +10,8 @@ use crate::model_support::world::{Bounds, Change, DiskBehaviour};
 const SMALL: Bounds = Bounds {
     voters: 3,
     has_learner: false,
-    shortcuts: false,
+    shortcuts: 0,
+    lease_reads: false,
     timeouts: 2,
     heartbeats: 0,
     proposals: 1,
@@ -24,7 +25,7 @@ const SMALL: Bounds = Bounds {
     disk: DiskBehaviour::Honest { at_once: true },
 };
 
-const SHORTCUTS: Bounds = Bounds { shortcuts: true, timeouts: 1, reads: 1, ..SMALL };
+const SHORTCUTS: Bounds = Bounds { shortcuts: 3, timeouts: 1, reads: 1, ..SMALL };
 const EARLY: &str = "a follower commits first";
 
 /// Whether the two largest of the small configurations have their full bounds.
@@ -155,6 +156,29 @@ fn shortcuts_with_a_read() {
         "a leader reads",
         "a follower reads",
     ]);
+}
+
+#[test]
+fn shortcuts_on_some_nodes() {
+    for shortcuts in [1, 2] {
+        let explored = covers(&format!("shortcuts on {shortcuts} of the nodes"), Bounds { shortcuts, ..SHORTCUTS });
+        explored.requires(&[EARLY, "a leader reads", "a follower reads"]);
+    }
+}
+
+/// A lease read uses the leader's commit index, so no follower may be ahead of it.
+#[test]
+fn shortcuts_with_lease_reads() {
+    let explored = covers("shortcuts: lease reads", Bounds { lease_reads: true, ..SHORTCUTS });
+    explored.requires(&["committed", "a follower reads"]);
+    assert!(!explored.seen.contains_key(EARLY), "{explored:?}");
+}
+
+#[test]
+#[ignore = "takes minutes: make model"]
+fn large_shortcuts_with_overlapping_reads() {
+    let explored = covers("shortcuts: an entry, two reads", Bounds { reads: 2, ..SHORTCUTS });
+    explored.requires(&[EARLY, "a leader reads", "a follower reads"]);
 }
 
 #[test]

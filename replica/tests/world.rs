@@ -273,15 +273,20 @@ impl World {
 
     /// Like [`in_newest_format`](World::in_newest_format), with these values in the members' files.
     pub(crate) fn with_settings(values: SettingValues) -> World {
+        World::in_format(STATE_FORMAT, values)
+    }
+
+    /// Like [`with_settings`](World::with_settings), for members that support only this format.
+    pub(crate) fn in_format(format: u32, values: SettingValues) -> World {
         let (now, file) = (Instant::ORIGIN, FileSettings { values, ..FileSettings::default() });
         let start = |id| {
             let lease_reads = values.of(Setting::LeaseReads) != 0;
-            let node = start_node(id, 3, lease_reads, SpaceLimits::default(), now, Vec::new(), STATE_FORMAT);
+            let node = start_node(id, 3, lease_reads, SpaceLimits::default(), now, Vec::new(), format);
             TestNode { driver: node.driver.with_settings(now, file, Arc::default()), ..node }
         };
         let mut world = World { nodes: (1..=3).map(start).collect(), ..World::new() };
-        world.hear_formats(STATE_FORMAT);
-        world.until("the newest format", |world| world.nodes.iter().all(|node| node.facts.format == STATE_FORMAT));
+        world.hear_formats(format);
+        world.until("the format", |world| world.nodes.iter().all(|node| node.facts.format == format));
         world.pass(Duration::from_secs(1));
         world
     }

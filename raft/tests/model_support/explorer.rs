@@ -146,7 +146,7 @@ pub(crate) fn explore(bounds: Bounds) -> Result<Explored, Counterexample> {
         voters = voters.changed(&change).unwrap();
     }
     let mut tables = Tables::default();
-    let machines = [1, 2, 3].map(|id| tables.machine(Machine::new(NodeId(id), &voters, bounds.shortcuts), &bounds));
+    let machines = [1, 2, 3].map(|id| tables.machine(Machine::new(NodeId(id), &voters, &bounds), &bounds));
     let start = World {
         machines,
         mail: Vec::new(),

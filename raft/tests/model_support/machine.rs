@@ -6,7 +6,7 @@
 //! distance and a clock only moves past it. Random numbers, which only spread timeouts, and
 //! counters that only distinguish moments, are omitted.
 
-use super::world::DiskBehaviour;
+use super::world::{Bounds, DiskBehaviour};
 use crate::common::machine::{self, Disk};
 use raftkv_raft::{
     Actions, Config, Entry, Event, Instant, MemberRole, Membership, MembershipChange, Message, NodeId, Promise,
@@ -64,14 +64,18 @@ pub(crate) enum Input {
 pub(crate) type Sent = Vec<(NodeId, Mail)>;
 
 impl Machine {
-    pub(crate) fn new(id: NodeId, voters: &Membership, uses_shortcuts: bool) -> Machine {
-        let config = Config { election_timeout: TIMEOUT, heartbeat_interval: HEARTBEAT, ..Config::new(id) };
+    pub(crate) fn new(id: NodeId, voters: &Membership, bounds: &Bounds) -> Machine {
+        let lease_reads = bounds.lease_reads;
+        let config =
+            Config { election_timeout: TIMEOUT, heartbeat_interval: HEARTBEAT, lease_reads, ..Config::new(id) };
         let known = if voters.contains(id) { voters.clone() } else { Membership::default() };
         let mut inner = machine::Machine::new(config, Disk::new(known), Instant::ORIGIN, id.0);
         // A node that joins later starts without a membership, and restarts with the initial voters.
         inner.disk = Disk::new(voters.clone());
-        inner.uses_shortcuts = uses_shortcuts;
-        Machine { inner, now: Instant::ORIGIN, unsynced: VecDeque::new(), applied: Vec::new(), reads: Vec::new() }
+        inner.uses_shortcuts = id.0 <= bounds.shortcuts;
+        // With lease reads, a node votes only an election timeout after its start.
+        let now = if lease_reads { Instant::ORIGIN + TIMEOUT } else { Instant::ORIGIN };
+        Machine { inner, now, unsynced: VecDeque::new(), applied: Vec::new(), reads: Vec::new() }
     }
 
     pub(crate) fn status(&self) -> Status<'_> {
@@ -100,7 +104,11 @@ impl Machine {
                 next.inner.node.iter_mut().for_each(|node| node.on_promise(*promise));
                 Event::Wake
             }
-            Input::Read(token) => Event::Read { token: (*token).into() },
+            Input::Read(token) => {
+                // This is long enough for a confirmation to overlap the previous one.
+                next.now = next.now + HEARTBEAT / 100;
+                Event::Read { token: (*token).into() }
+            }
             Input::Transfer => Event::TransferLeadership { target: None },
             Input::LoseDisk => {
                 next.inner.crash(0);

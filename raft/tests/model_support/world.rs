@@ -32,8 +32,10 @@ pub(crate) struct Bounds {
     pub(crate) voters: u64,
     /// Whether node 3 begins as a learner.
     pub(crate) has_learner: bool,
-    /// Whether the nodes use the shortcuts for reads and commits.
-    pub(crate) shortcuts: bool,
+    /// How many nodes use the shortcuts for reads and commits. The others have not applied the new format yet.
+    pub(crate) shortcuts: u64,
+    /// Whether lease reads are enabled. The reads of the model still ask for a read index.
+    pub(crate) lease_reads: bool,
     /// Election timeouts, of all nodes together. Bounds the terms.
     pub(crate) timeouts: u8,
     /// Heartbeats of leaders, except those that an answer triggers.

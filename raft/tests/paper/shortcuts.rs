@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::common::small_config;
-use raftkv_raft::{Config, MemberRole, MembershipChange, Promise, RepairId, Restored};
+use raftkv_raft::{Config, MemberRole, MembershipChange, Promise, RepairId, RepairReport, Restored};
 
 /// Returns a leader whose first entry all peers have acknowledged.
 fn leader(size: u64) -> Rig {
@@ -160,6 +160,30 @@ fn node_under_repair_ignores_promises() {
     rig.node.begin_repair(RepairId(1));
     rig.append(2, 1, position(1, 1), &[1], 0);
     rig.durable();
+    promise(&mut rig, 1, 2);
+    assert_eq!(rig.commit(), 0);
+}
+
+#[test]
+fn peer_that_has_reported_a_repair_completes_no_quorum() {
+    let mut rig = leader(3);
+    let earlier_request = request(&mut follower(), 1);
+    let outcome = AppendOutcome::Durable { match_index: LogIndex(1) };
+    let repair = Some(RepairReport { id: RepairId(1), done: false });
+    // The leader believes a report once it is repeated in a later round.
+    for read_round in [0, 1] {
+        rig.receive(2, rig.term(), Body::AppendReply { outcome, read_round, repair });
+    }
+    assert_eq!(immediate_index(&mut rig, 2, earlier_request), None);
+}
+
+#[test]
+fn follower_commits_no_promise_while_a_snapshot_replaces_its_log() {
+    let mut rig = follower();
+    rig.append(2, 1, position(1, 1), &[1], 0);
+    rig.durable();
+    rig.receive(2, 1, Body::SnapshotOffer { position: position(8, 1) });
+    rig.step(Event::SnapshotFetched { position: position(9, 1), membership: Membership::new((1..=3).map(NodeId)) });
     promise(&mut rig, 1, 2);
     assert_eq!(rig.commit(), 0);
 }

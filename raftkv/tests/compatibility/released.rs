@@ -193,6 +193,12 @@ async fn the_fork_and_the_hold_of_format_8_are_kept() {
     cluster.until("raftkv-cli status 2>&1 | grep 'holds revision 2 '").await;
 }
 
+/// A follower, which was then removed, has forwarded the writes of the CLI in their sessions. They are only in the log.
+#[tokio::test(flavor = "multi_thread")]
+async fn forwarded_commands_in_sessions_of_format_8_are_replayed() {
+    opens_whole("format-8-forwarded", 8).await;
+}
+
 /// This directory also has the cluster's keys, and a receipt that was issued when it was written.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_audited_log_of_format_5_goes_on() {

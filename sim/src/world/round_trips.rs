@@ -206,6 +206,20 @@ fn a_follower_applies_a_write_of_the_leader_half_a_round_trip_and_one_sync_later
     assert_eq!(world.waits_beside(|_| {}, write), Waits { delays: 1, syncs: 1 });
 }
 
+/// The holder deletes its key. The next contender then checks that no older key is left, and that its own still exists.
+#[test]
+fn a_lock_is_handed_over_at_a_follower_in_three_round_trips_and_one_sync() {
+    let (mut world, _, follower) = healthy(3);
+    let range = Some(wire::KeyRange { start: "k".into(), end: Some("k\0".into()) });
+    let delete = Request::Delete(wire::DeleteRequest { range, ..wire::DeleteRequest::default() });
+    let hand_over = |world: &mut World| {
+        for request in [delete.clone(), get(), get()] {
+            world.call(follower, Api::Grpc, request);
+        }
+    };
+    assert_eq!(world.waits_beside(|_| {}, hand_over), Waits { delays: 6, syncs: 1 });
+}
+
 #[test]
 fn with_five_voters_a_follower_needs_two_round_trips_and_no_more() {
     let (mut world, leader, follower) = healthy(5);

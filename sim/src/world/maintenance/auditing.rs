@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use storage::state::AuditSettings;
 use transport::proto::admin::{Attest, AuditRequest, audit_request::Kind};
+use transport::proto::client::ErrorCode;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -58,7 +59,11 @@ impl TaskNode {
 
     async fn request_receipt(self, key: Bytes, revision: u64) -> Result<(), Refusal> {
         let request = Attest { key: key.clone(), revision: Some(revision) };
-        let Some(pending) = audit::attest(&self, Requester::Node, request).await? else { return Ok(()) };
+        let attested = audit::attest(&self, Requester::Node, request).await;
+        // A follower may have applied this revision before the leader has.
+        let is_unknown = attested.as_ref().is_err_and(|refusal| refusal.code() == ErrorCode::FutureRevision);
+        assert!(!is_unknown, "a receipt is refused because the leader lacks revision {revision}, which was applied");
+        let Some(pending) = attested? else { return Ok(()) };
         let receipt = audit::receipt(&self, pending).await?;
         self.host().in_world(move |world, _| {
             check_receipt(&world.checks.reader(), world.checks.model(), &key, revision, &receipt);
