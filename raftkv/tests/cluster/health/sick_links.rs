@@ -86,6 +86,8 @@ async fn a_node_joins_and_is_reached_through_a_relay_without_udp() {
     cluster.until("raftkv-cli leader transfer n2").await;
     let _hidden = Fault::link(&json!({"from": [CLIENT], "to": [2], "loss": 1}));
     cluster.until("raftkv-cli put key value").await;
+    // A follower forwards a put, but only each node itself can report its status.
+    cluster.until(r#"raftkv-cli status -v >said 2>&1 && grep 'path="relay"' said"#).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
