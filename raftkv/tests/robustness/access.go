@@ -60,14 +60,17 @@ func (r *run) startIntruder() {
 		if index == 0 && !m.isOld.Load() {
 			r.requireDenials(slices.Concat(cheap, native))
 		}
-		for pause, attempts := range map[time.Duration][]attempt{25 * time.Millisecond: cheap, 500 * time.Millisecond: native} {
+		try := func(pause time.Duration, attempts []attempt, mayReachOld func() bool) {
 			r.monitors.overlap(pause, func(ctx context.Context) {
 				isDue := m.isSuspect.Load() || r.mayStall.Load() || rand.N(10) == 0
-				if chosen := attempts[rand.N(len(attempts))]; isDue && !m.isOld.Load() && chosen.send(ctx) == nil {
+				if chosen := attempts[rand.N(len(attempts))]; isDue && !mayReachOld() && chosen.send(ctx) == nil {
 					r.violate(intrusion, "%v has served a user without a role: %s", m, chosen.name)
 				}
 			})
 		}
+		try(25*time.Millisecond, cheap, m.isOld.Load)
+		// The CLI discovers the other members, and some commands ask all of them.
+		try(500*time.Millisecond, native, r.hasOldMember)
 	}
 }
 
