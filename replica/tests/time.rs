@@ -5,7 +5,7 @@ use crate::world::{WALL_CLOCK_MS, World};
 use raft::{EntryKind, NodeId};
 use raftkv_replica::internal::driver::Input;
 use std::time::Duration;
-use storage::internal::{BatchDecoder, Command};
+use storage::internal::{BatchDecoder, Command, HistoryCommand};
 use storage::state::FORMAT_WITH_TRANSACTIONS;
 
 const HOUR_MS: u64 = 3_600_000;
@@ -56,6 +56,30 @@ fn a_wall_clock_that_is_set_changes_nothing() {
         let passed = time_of_a_write(&mut world, leader) - first;
         let expected = world.now.since(begun_at).as_millis() + 200;
         assert_eq!(u128::from(passed), expected, "with the wall clock at {wall_clock_ms}");
+    }
+}
+
+/// The cluster time counts two seconds of this pause. The rest is less than a wall clock may change unnoticed.
+#[test]
+fn a_write_after_a_pause_of_the_leader_is_not_dated_too_early() {
+    // A single voter stays in its term, so no election sets the clock again.
+    let mut world = World::alone();
+    let leader = world.elect();
+    world.pass(Duration::from_secs(1));
+    let mut wall_ms = WALL_CLOCK_MS;
+    for pause_ms in [1_000, 2_060] {
+        wall_ms += pause_ms;
+        world.now = world.now + Duration::from_millis(pause_ms);
+        world.nodes[leader].host.0.borrow_mut().wall_clock_ms = wall_ms + HOUR_MS;
+        let time_ms = time_of_a_write(&mut world, leader);
+        let commands = world.nodes[leader].applied.iter().filter(|entry| entry.kind == EntryKind::Command);
+        let offsets = commands.flat_map(|entry| BatchDecoder::new(&entry.payload)).filter_map(|item| {
+            let Command::History(HistoryCommand::SetClock { offset_ms, .. }) = item.unwrap().command else {
+                return None;
+            };
+            Some(offset_ms)
+        });
+        assert_eq!(time_ms.checked_add_signed(offsets.last().unwrap()), Some(wall_ms + HOUR_MS), "after {pause_ms} ms");
     }
 }
 

@@ -271,6 +271,12 @@ impl World {
         World::with_settings(SettingValues::default())
     }
 
+    /// Creates a single member that supports the newest format.
+    pub(crate) fn alone() -> World {
+        let node = start_node(1, 1, false, SpaceLimits::default(), Instant::ORIGIN, Vec::new(), STATE_FORMAT);
+        World { nodes: vec![node], ..World::new() }
+    }
+
     /// Like [`in_newest_format`](World::in_newest_format), with these values in the members' files.
     pub(crate) fn with_settings(values: SettingValues) -> World {
         World::in_format(STATE_FORMAT, values)

@@ -51,6 +51,8 @@ struct LeaderClock {
     time: Duration,
     /// The monotonic clock at that time.
     at: Instant,
+    /// The time in this term that was not counted because of [`STEP_MAX`].
+    skipped: Duration,
 }
 
 impl ClusterClock {
@@ -67,7 +69,7 @@ impl ClusterClock {
             return false;
         }
         let time = if self.applied.is_zero() { Duration::from_millis(wall_clock_ms) } else { self.applied };
-        self.leader_clock = Some(LeaderClock { term, time, at: now });
+        self.leader_clock = Some(LeaderClock { term, time, at: now, skipped: Duration::ZERO });
         true
     }
 
@@ -90,7 +92,9 @@ impl ClusterClock {
     /// Advances the time to `now`.
     pub(super) fn advance(&mut self, now: Instant) {
         if let Some(leader_clock) = &mut self.leader_clock {
-            leader_clock.time += now.since(leader_clock.at).min(STEP_MAX);
+            let step = now.since(leader_clock.at);
+            leader_clock.time += step.min(STEP_MAX);
+            leader_clock.skipped += step.saturating_sub(STEP_MAX);
             leader_clock.at = leader_clock.at.max(now);
         }
     }
@@ -100,6 +104,11 @@ impl ClusterClock {
     pub(super) fn time_ms(&self) -> Option<u64> {
         let leader_clock = self.leader_clock?;
         Some(u64::try_from(leader_clock.time.as_millis()).unwrap_or(u64::MAX))
+    }
+
+    /// How far the cluster time has fallen behind the monotonic clock in this term.
+    pub(super) fn skipped(&self) -> Duration {
+        self.leader_clock.map_or(Duration::ZERO, |leader_clock| leader_clock.skipped)
     }
 
     /// Returns the latest instant on the monotonic clock at which the cluster time reaches

@@ -33,6 +33,9 @@ struct Recorded {
     format: u32,
     reading: i64,
     offset_ms: i64,
+    /// The tolerances are meant for wall clocks. A pause that the cluster time has skipped is known exactly, and
+    /// would date all later revisions too early.
+    skipped: Duration,
     is_confirmed: bool,
     is_disputed: bool,
 }
@@ -94,8 +97,9 @@ impl<H: Host> Driver<H> {
         let (offset_ms, is_confirmed) = (chosen.saturating_sub(reading(time_ms, now)), confirmed.is_some());
         let tolerance_ms = if chosen == own { OWN_TOLERANCE_MS } else { AGREEMENT_MS };
         let format = self.formats.in_effect;
-        let unchanged =
-            self.wall_clocks.recorded.filter(|it| it.term == term && it.offset_ms.abs_diff(offset_ms) <= tolerance_ms);
+        let skipped = self.clock.skipped();
+        let continued = self.wall_clocks.recorded.filter(|it| it.term == term && it.skipped == skipped);
+        let unchanged = continued.filter(|it| it.offset_ms.abs_diff(offset_ms) <= tolerance_ms);
         if unchanged.is_some_and(|it| it.format == format && (it.is_confirmed || !is_confirmed)) {
             return self.dispute_clock(now, self.wall_clocks.disagreement(own));
         }
@@ -110,7 +114,7 @@ impl<H: Host> Driver<H> {
         if self.propose_internal(now, &Command::History(HistoryCommand::SetClock { offset_ms, is_confirmed })).is_some()
         {
             self.wall_clocks.recorded =
-                Some(Recorded { term, format, reading: chosen, offset_ms, is_confirmed, is_disputed: false });
+                Some(Recorded { term, format, reading: chosen, offset_ms, skipped, is_confirmed, is_disputed: false });
             self.dispute_clock(now, self.wall_clocks.disagreement(own));
             if chosen != own {
                 let ahead_ms = own.saturating_sub(chosen);
