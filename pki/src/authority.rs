@@ -7,8 +7,6 @@
 //!
 //! The certificates for the HTTPS port have DNS names and addresses but no identity, so the QUIC
 //! ports do not accept them.
-//!
-//! Revocation lists are not supported.
 
 use crate::certificate::Certificate;
 use crate::identity::{ClusterId, Identity, IdentityError};
@@ -313,8 +311,8 @@ fn params(common_name: &str, validity: Validity) -> CertificateParams {
     params
 }
 
-const AUTHORITY_COMMON_NAME: &str = "raftkv authority";
-const ISSUER_COMMON_NAME: &str = "raftkv issuer";
+pub(crate) const AUTHORITY_COMMON_NAME: &str = "raftkv authority";
+pub(crate) const ISSUER_COMMON_NAME: &str = "raftkv issuer";
 /// A prefix that prevents the signature of an order from being accepted as the signature of a
 /// certificate.
 pub(crate) const ORDER_CONTEXT: &[u8] = b"raftkv order 1\n";

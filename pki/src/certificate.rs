@@ -1,7 +1,7 @@
 //! Reads the contents of a certificate. The verifiers in `raftkv-transport` decide whether a
 //! connection may rely on the certificate.
 
-use crate::authority::{BACKDATED_BY, Holder, ORDER_CONTEXT, Validity};
+use crate::authority::{AUTHORITY_COMMON_NAME, BACKDATED_BY, Holder, ISSUER_COMMON_NAME, ORDER_CONTEXT, Validity};
 use crate::crypto::without_bom;
 use crate::identity::{Identity, Subject};
 use crate::key::PublicKey;
@@ -106,6 +106,16 @@ impl Certificate {
     #[must_use]
     pub fn signer_cluster(&self) -> Option<String> {
         self.parsed().issuer().iter_organization().next()?.as_str().ok().map(str::to_owned)
+    }
+
+    /// Returns whether the signer is not an authority or issuer of raftkv, judged by its name. Use this only to
+    /// choose advice or a way of renewal, never to decide on trust.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_from_outside_ca(&self) -> bool {
+        let parsed = self.parsed();
+        let mut names = parsed.issuer().iter_common_name().filter_map(|name| name.as_str().ok());
+        !names.any(|name| [AUTHORITY_COMMON_NAME, ISSUER_COMMON_NAME].contains(&name))
     }
 
     /// Returns whether this is an authority that may have issuers below it.

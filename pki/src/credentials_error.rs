@@ -1,5 +1,6 @@
 //! The reasons why a program's certificate or key cannot be used.
 
+use crate::certificate::Certificate;
 use crate::identity::IdentityError;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -47,7 +48,7 @@ pub enum CredentialsError {
         certificate: PathBuf,
     },
     /// The certificate was signed by another authority.
-    #[error("{}: not issued by the authority in {}; the files belong to different clusters, or the CA was replaced; if the CA was replaced, run: raftkv-cli cert renew --ca DIR --dir {}", path.display(), authority.display(), quoted(folder_of(path)))]
+    #[error("{}: not issued by the authority in {}; the files belong to different clusters, or the CA was replaced; {}", path.display(), authority.display(), after_other_authority(path, authority))]
     OtherAuthority {
         /// The certificate's file.
         path: PathBuf,
@@ -55,7 +56,7 @@ pub enum CredentialsError {
         authority: PathBuf,
     },
     /// The certificate has expired.
-    #[error("{}: the certificate has expired, or this machine's clock is ahead; if the clock is right, renew the certificate on the machine that has the CA key: raftkv-cli cert renew --ca DIR --dir {} --trust-clock", path.display(), quoted(folder_of(path)))]
+    #[error("{}: the certificate has expired, or this machine's clock is ahead; if the clock is right, {}", path.display(), after_expiry(path))]
     Expired {
         /// The certificate's file.
         path: PathBuf,
@@ -74,6 +75,29 @@ pub enum CredentialsError {
         /// The error in its identity.
         cause: IdentityError,
     },
+}
+
+fn after_other_authority(path: &Path, authority: &Path) -> String {
+    if is_from_outside_ca(path) || is_from_outside_ca(authority) {
+        return "get a certificate from a CA in that file, and append any intermediate CAs to it".to_owned();
+    }
+    format!("if the CA was replaced, run: raftkv-cli cert renew --ca DIR --dir {}", quoted(folder_of(path)))
+}
+
+fn after_expiry(path: &Path) -> String {
+    if is_from_outside_ca(path) {
+        return "replace the file with a new certificate from the CA that issued it".to_owned();
+    }
+    format!(
+        "renew the certificate on the machine that has the CA key: raftkv-cli cert renew --ca DIR --dir {} --trust-clock",
+        quoted(folder_of(path))
+    )
+}
+
+/// The variants are released and cannot get a field for this, so the advice looks at the file again.
+fn is_from_outside_ca(path: &Path) -> bool {
+    let text = crate::internal::small_file::read_to_string(path).unwrap_or_default();
+    Certificate::first(&text).is_some_and(|certificate| certificate.is_from_outside_ca())
 }
 
 fn missing_block(path: &Path, expected: &str) -> String {

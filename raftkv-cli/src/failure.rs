@@ -308,7 +308,7 @@ impl From<Error> for Failure {
             }
             Error::OutcomeUnknown { .. } => "raftkv-cli get KEY --meta, to see whether the write happened".to_owned(),
             Error::Tls { .. } if ConnectionCause::of(&error) == Some(ConnectionCause::OutsideValidity) => {
-                "check the clocks of both machines; if they are correct, run raftkv-cli cert renew --ca DIR".to_owned()
+                "check the clocks of both machines; if they are correct, run raftkv-cli cert renew --ca DIR, or get a new certificate from the outside CA if the cluster uses one".to_owned()
             }
             Error::Tls { .. } => {
                 ". DIR/env, or --ca, --cert and --key with files issued for this cluster's clients".to_owned()

@@ -155,7 +155,7 @@ fn unreachable(one: &Observation, all: &[Observation], is_outage: bool) -> Findi
     let next = match &one.member {
         _ if is_outage => None,
         Some(_) if one.is_refused => Some(
-            "raftkv-cli cert renew --ca DIR; if that fails, see \"A client or a stopped node\" in docs/operations/certificates.md"
+            "with raftkv's own CA, raftkv-cli cert renew --ca DIR; otherwise, or if that fails, see \"Renew certificates\" in docs/operations/certificates.md"
                 .to_owned(),
         ),
         Some(member) => Some(format!(

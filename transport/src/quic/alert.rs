@@ -34,6 +34,8 @@ const NO_APPLICATION_PROTOCOL: u8 = 120;
 /// The explanation of a protocol mismatch, which is the same on both sides.
 const OTHER_PROTOCOL: &str =
     "it speaks another protocol (ALPN): clients belong on the client port, nodes on the peer port";
+/// An alert does not say which CA has issued the certificate.
+const RENEW: &str = "; if the clock is correct, renew the certificate at its CA, which for raftkv's own CA is: raftkv-cli cert renew --ca DIR";
 const NO_COMMON_PARAMETERS: &str = "it has no TLS version, cipher or key exchange in common with us";
 
 /// Describes the other side's fault, for a handshake that we aborted.
@@ -73,7 +75,7 @@ pub(crate) fn describe_local_fault(alert: u8) -> &'static str {
 pub(crate) fn explain_rejected_peer(alert: u8, detail: &str) -> String {
     let advice = match alert {
         UNKNOWN_CA | DECRYPT_ERROR => "; check the address and the CA file",
-        CERTIFICATE_EXPIRED => "; if the clock is correct, renew the certificate: raftkv-cli cert renew --ca DIR",
+        CERTIFICATE_EXPIRED => RENEW,
         _ => "",
     };
     format!("{}{advice} (alert {alert}: {detail})", describe_peer_fault(alert))
@@ -83,7 +85,7 @@ pub(crate) fn explain_rejected_peer(alert: u8, detail: &str) -> String {
 pub(crate) fn explain_rejected_us(alert: u8, detail: &str) -> String {
     let advice = match alert {
         UNKNOWN_CA | DECRYPT_ERROR => "; use a certificate that was issued for its cluster",
-        CERTIFICATE_EXPIRED => "; if the clock is correct, renew the certificate: raftkv-cli cert renew --ca DIR",
+        CERTIFICATE_EXPIRED => RENEW,
         CERTIFICATE_REQUIRED => "; provide a certificate and its key",
         BAD_CERTIFICATE | UNSUPPORTED_CERTIFICATE | CERTIFICATE_REVOKED | CERTIFICATE_UNKNOWN | ACCESS_DENIED => {
             "; issue a new certificate with its cluster's authority"

@@ -141,7 +141,7 @@ pub(crate) async fn invite(
             return error.into();
         }
         Failure::from(error).with_next(
-            "use --ca-dir with `member add` or `user certificate` instead of a token; tokens work after `raftkv-cli cert renew --ca DIR`, or after `cert rotate-ca` if version 0.1.0 created the CA",
+            "use --ca-dir with `member add` or `user certificate` instead of a token; tokens work after `raftkv-cli cert renew --ca DIR`, or after `cert rotate-ca` if version 0.1.0 created the CA; if the cluster uses an outside CA, get the certificate from that CA instead",
         )
     })?;
     let (command, expires) = (command(&invitation), date(unix_seconds(SystemTime::now() + ttl)));

@@ -18,6 +18,8 @@ use std::time::SystemTime;
 pub(super) struct Expiry {
     by_node: BTreeMap<String, CertificateStatus>,
     own: Option<u64>,
+    /// Whether this client trusts only CAs that `cert renew` cannot use.
+    has_outside_ca: bool,
     /// Warnings about insecure settings. They do not fail a health check, because an operator has
     /// chosen these settings.
     pub(super) insecure: Vec<String>,
@@ -31,7 +33,9 @@ impl Expiry {
             by_node.insert(line.address.clone(), certificates);
             insecure.extend(warnings.iter().map(|warning| format!("{}: {warning}", title(line))));
         }
-        Expiry { by_node, insecure, own: connect::credentials(globals).ok().map(|own| own.expires_unix_seconds()) }
+        let own = connect::credentials(globals).ok();
+        let has_outside_ca = own.as_ref().is_some_and(|own| own.authorities().iter().all(|it| it.is_from_outside_ca()));
+        Expiry { by_node, insecure, has_outside_ca, own: own.map(|own| own.expires_unix_seconds()) }
     }
 
     /// Returns the earliest expiry among a node's certificates.
@@ -68,7 +72,11 @@ impl Expiry {
             }
         }
         if let Some(own) = self.own.filter(|own| *own <= now + WARNING_PERIOD.as_secs()) {
-            let next = "raftkv-cli cert renew --ca DIR, or raftkv-cli login with a new token";
+            let next = if self.has_outside_ca {
+                "get a new certificate from the outside CA"
+            } else {
+                "raftkv-cli cert renew --ca DIR, or raftkv-cli login with a new token"
+            };
             warnings.push(format!("your own certificate {}\n  try: {next}", expiry(own, now)));
         }
         warnings
@@ -80,7 +88,14 @@ impl Expiry {
         if self.warnings(lines).is_empty() && !lines.iter().any(is_refused) {
             return Ok(());
         }
-        Err(Failure::new(Code::Permission, "a certificate was rejected or expires within 30 days")
-            .with_next("raftkv-cli cert list, and raftkv-cli cert renew --ca DIR"))
+        // The certificate may be an `api.crt` from another CA, or the fault may be in a revocation list.
+        let next = if !self.warnings(lines).is_empty() {
+            "raftkv-cli cert list, and the steps in the warnings above"
+        } else if self.has_outside_ca {
+            "raftkv-cli cert list, and get new certificates from the outside CA"
+        } else {
+            "raftkv-cli cert list, and raftkv-cli cert renew --ca DIR"
+        };
+        Err(Failure::new(Code::Permission, "a certificate was rejected or expires within 30 days").with_next(next))
     }
 }
