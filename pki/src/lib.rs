@@ -18,6 +18,7 @@ mod key;
 mod lifetime;
 mod process_description;
 mod revocation;
+mod revocation_list;
 pub mod token;
 
 pub use authority::{
@@ -46,5 +47,9 @@ pub mod internal {
 
     pub mod revocation {
         pub use crate::revocation::*;
+    }
+
+    pub mod revocation_list {
+        pub use crate::revocation_list::*;
     }
 }

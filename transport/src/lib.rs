@@ -11,6 +11,7 @@ mod client;
 mod fuzzing;
 mod peer;
 mod quic;
+mod revocations;
 
 pub use client::admin::{AdminError, AdminReply};
 pub use client::connection::{CALLS_MAX, ClientConnection, REPLY_BYTES_MAX, ScanError, ScanStream};
@@ -59,6 +60,7 @@ pub mod internal {
     pub use crate::quic::lookup::look_up;
     pub use crate::quic::path::tcp_entrance::TcpEntrance;
     pub use crate::quic::path::{PathOrder, end_tunnels};
+    pub use crate::revocations::Revocations;
 
     pub mod fuzzing {
         pub use crate::fuzzing::*;

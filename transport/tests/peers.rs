@@ -2,10 +2,13 @@
 
 use crate::common::{authority, loopback, node, until};
 use bytes::Bytes;
+use pki::internal::revocation_list::RevocationLists;
 use raft::{Body, Entry, EntryKind, LogIndex, LogPosition, Message, NodeId, Term};
+use raftkv_transport::internal::Revocations;
 use raftkv_transport::{
-    Authority, FetchConfig, FetchError, Identity, Inbound, InboundPermit, NamedGroup, OpenSnapshot, PeerConfig,
-    PeerLimits, PeerLinks, PeerSet, PeerTransport, SendError, SnapshotClient, SnapshotSource, describe_directory,
+    Authority, Certificate, Credentials, FetchConfig, FetchError, Identity, Inbound, InboundPermit, LEAF_VALIDITY,
+    NamedGroup, OpenSnapshot, PeerConfig, PeerLimits, PeerLinks, PeerSet, PeerTransport, SendError, SnapshotClient,
+    SnapshotSource, Validity, describe_directory,
 };
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -49,6 +52,7 @@ struct Setup {
     limits: PeerLimits,
     snapshots: Option<Arc<dyn SnapshotSource>>,
     keep_permits: bool,
+    credentials: Option<Credentials>,
 }
 
 fn peer_set(peers: &[(u64, SocketAddr)]) -> PeerSet {
@@ -71,7 +75,7 @@ fn start(
         // This differs for each node, so that the test can distinguish the nodes.
         format_max: 100 + u32::try_from(id).unwrap(),
         agent: "test".to_owned(),
-        credentials: node(authority, id),
+        credentials: setup.credentials.unwrap_or_else(|| node(authority, id)),
         limits: setup.limits,
         snapshots: setup.snapshots,
     };
@@ -359,13 +363,17 @@ fn snapshot_files(directory: &Path) -> Vec<u8> {
 }
 
 fn fetcher(authority: &Authority) -> SnapshotClient {
+    fetcher_with(node(authority, 2), None)
+}
+
+fn fetcher_with(credentials: Credentials, bytes_per_second: Option<u64>) -> SnapshotClient {
     SnapshotClient::new(FetchConfig {
-        credentials: node(authority, 2),
+        credentials,
         settings_digest: 7,
         format_max: 2,
         agent: "test".to_owned(),
         bytes_max: 1 << 30,
-        bytes_per_second: None,
+        bytes_per_second,
         timeout: Duration::from_secs(5),
     })
 }
@@ -434,4 +442,61 @@ async fn a_corrupt_snapshot_is_refused() {
     assert!(!into.path().join("000001.sst").exists(), "what is wrong is not kept");
     let error = fetcher(&authority).fetch(NodeId(3), &address, at(0, 0), into.path()).await.unwrap_err();
     assert!(matches!(error, FetchError::Connect(_)), "the wrong node was taken: {error}");
+}
+
+/// Returns a node's credentials, and a revocation list that names its certificate.
+fn node_with_list(authority: &Authority, id: u64) -> (Credentials, RevocationLists) {
+    let issued = authority.issue_node(NodeId(id), Validity::lasting(LEAF_VALIDITY)).unwrap();
+    let certificate = Certificate::first(&issued.certificate_pem).unwrap();
+    let serial = x509_parser::parse_x509_certificate(certificate.der()).unwrap().1.serial.to_bytes_be();
+    let entry = rcgen::RevokedCertParams {
+        serial_number: serial.into(),
+        revocation_time: rcgen::date_time_ymd(2001, 1, 1),
+        reason_code: None,
+        invalidity_date: None,
+    };
+    let list = rcgen::CertificateRevocationListParams {
+        this_update: rcgen::date_time_ymd(2002, 1, 1),
+        next_update: rcgen::date_time_ymd(2003, 1, 1),
+        crl_number: 1.into(),
+        issuing_distribution_point: None,
+        revoked_certs: vec![entry],
+        key_identifier_method: rcgen::KeyIdMethod::Sha256,
+    };
+    let key = rcgen::KeyPair::from_pem(&authority.key_pem()).unwrap();
+    let list = list.signed_by(&rcgen::Issuer::from_ca_cert_pem(authority.certificate_pem(), key).unwrap()).unwrap();
+    let credentials = Credentials::from_pem(authority.certificate_pem(), &issued.certificate_pem, &issued.key_pem);
+    (credentials.unwrap(), RevocationLists::parse(list.der()).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_revocation_list_on_either_side_ends_a_snapshot_transfer() {
+    let authority = authority("main");
+    for is_server_listed in [true, false] {
+        let (mut server, naming_server) = node_with_list(&authority, 1);
+        let (mut receiver, naming_receiver) = node_with_list(&authority, 2);
+        let (lists, in_effect) = tokio::sync::watch::channel(Arc::default());
+        let (checking, list) =
+            if is_server_listed { (&mut receiver, naming_server) } else { (&mut server, naming_receiver) };
+        *checking = checking.clone().with_revocations(Revocations::following(in_effect));
+        let from = tempfile::tempdir().unwrap();
+        let into = tempfile::tempdir().unwrap();
+        // At this rate, the transfer would take a minute.
+        std::fs::File::create(from.path().join("000001.sst")).unwrap().set_len(60 << 20).unwrap();
+        let fetcher = fetcher_with(receiver, Some(1 << 20));
+        let source = Arc::new(Source { directory: from.path().to_owned(), position: at(3, 40), log: Mutex::default() });
+        let setup = Setup { snapshots: Some(source), credentials: Some(server), ..Setup::default() };
+        let (links, _) = start(&authority, 1, loopback(), &[(2, free_ports::<1>()[0])], setup);
+        let address = links.local_address().unwrap().to_string();
+        let fetch = || fetcher.fetch(NodeId(1), &address, at(3, 40), into.path());
+
+        let revoke = async {
+            until("the transfer has begun", || into.path().join("000001.sst").exists()).await;
+            lists.send_replace(Arc::new(list));
+        };
+        let (interrupted, ()) = tokio::join!(fetch(), revoke);
+        interrupted.unwrap_err();
+        let refusal = fetch().await.unwrap_err();
+        assert!(refusal.to_string().contains("revoked"), "{refusal}");
+    }
 }

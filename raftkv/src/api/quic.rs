@@ -13,6 +13,7 @@ use protocol::internal::sharing::{Ledger, Reservation};
 use replica::internal::members::Members;
 use replica::internal::service::{Answer, Interest};
 use replica::internal::watch::WatchSink;
+use rustls::pki_types::CertificateDer;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -67,8 +68,8 @@ impl ClientService for QuicApi {
         client.node_id().is_some_and(|id| !self.members.view().peers.admits(id))
     }
 
-    fn until_revoked(&self, certificate: &[u8], source: &Source) -> BoxFuture<'static, String> {
-        self.clients.until_revoked(certificate, source)
+    fn until_revoked(&self, chain: &[CertificateDer<'_>], source: &Source) -> BoxFuture<'static, String> {
+        self.clients.until_revoked(chain, source)
     }
 
     fn admit_connection(

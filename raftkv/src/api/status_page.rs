@@ -103,7 +103,7 @@ async fn health(State(node): State<Arc<Maintenance>>) -> Result<&'static str, Fa
     let reason = match ticket.status().await.map_err(failure)? {
         status if status.is_removed() => "this node was removed from the cluster\n".to_owned(),
         _ if node.gate.draining.has_begun() => return Err(failure(Refusal::Stopping)),
-        _ if node.diagnostics.certificates.in_use().has_expired() => crate::node::certificates::EXPIRED.to_owned(),
+        _ if let Some(fault) = node.diagnostics.certificates.in_use().fault() => fault.to_owned(),
         status if status.leader.is_none() => "no leader is known\n".to_owned(),
         status if status.full => "the store is full: writes that add data are refused\n".to_owned(),
         _ if restrictions.is_migrating() || !restrictions.alarms.is_empty() => {

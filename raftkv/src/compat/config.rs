@@ -12,7 +12,7 @@ use replica::error::StartError;
 use replica::requests::RequestLimits;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use transport::Credentials;
 
 /// The oldest sections of a node's configuration. [`Configuration`] has all sections.
@@ -37,12 +37,12 @@ impl Config {
     /// Reads and validates the file at `path`, and resolves its relative paths against the file's
     /// directory.
     pub fn load(path: &Path) -> Result<Config, ConfigError> {
-        Settings::load(path).map(|settings| settings.config)
+        Settings::load(path)?.into_config(path)
     }
 
     /// Parses and validates `text`. `path` is used only in error messages.
     pub fn parse(text: &str, path: &Path) -> Result<Config, ConfigError> {
-        Settings::parse(text, path).map(|settings| settings.config)
+        Settings::parse(text, path)?.into_config(path)
     }
 
     /// The membership for a new state: the initial members, or no members if the node joins a
@@ -134,6 +134,7 @@ pub struct Settings {
     pub resources: ResourcesConfig,
     /// The section `[access_log]`.
     pub access_log: AccessLogConfig,
+    crl: Option<PathBuf>,
     retention: RetentionConfig,
     elections: ElectionsConfig,
     network: NetworkConfig,
@@ -152,11 +153,21 @@ impl Settings {
         Configuration::parse(text, path).map(Settings::of)
     }
 
+    /// A node that lost its revocation lists on the way would admit revoked certificates.
+    fn into_config(self, path: &Path) -> Result<Config, ConfigError> {
+        if self.crl.is_some() {
+            let problem = "the type `Config` cannot hold this setting; load the file as a `Configuration`".to_owned();
+            return Err(ConfigError::Value { path: path.into(), key: "tls.crl", problem });
+        }
+        Ok(self.config)
+    }
+
     fn of(whole: Configuration) -> Settings {
         let Configuration {
             cluster,
             node,
             tls,
+            crl,
             api,
             storage,
             logging,
@@ -170,6 +181,7 @@ impl Settings {
         } = whole;
         Settings {
             config: Config { cluster, node, tls, storage, logging },
+            crl,
             api,
             resources,
             access_log,
@@ -187,6 +199,7 @@ impl From<Config> for Settings {
     fn from(config: Config) -> Settings {
         Settings {
             config,
+            crl: None,
             api: ApiConfig::default(),
             resources: ResourcesConfig::default(),
             access_log: AccessLogConfig::default(),
@@ -201,13 +214,14 @@ impl From<Config> for Settings {
 
 impl From<Settings> for Configuration {
     fn from(settings: Settings) -> Configuration {
-        let Settings { config, api, resources, access_log, retention, elections, network, bootstrap, given_sizes } =
+        let Settings { config, crl, api, resources, access_log, retention, elections, network, bootstrap, given_sizes } =
             settings;
         let Config { cluster, node, tls, storage, logging } = config;
         Configuration {
             cluster,
             node,
             tls,
+            crl,
             api,
             storage,
             logging,

@@ -5,7 +5,7 @@ use crate::config::check_address;
 use crate::node::blocking::blocking;
 use crate::node::certificates::{Certificates, InUse, NewKeys, NodeProfile, Part, Texts};
 use crate::service::executor::Executor;
-use anyhow::{Context, ensure};
+use anyhow::{bail, ensure};
 use futures_util::future::join_all;
 use prost::Message;
 use protocol::internal::formats::{expiry, unix_seconds};
@@ -55,7 +55,7 @@ impl Renewer {
     /// Signs a member's certificates with this node's issuer.
     pub(super) fn sign_for(&self, node: NodeId, keys: wire::PublicKeys) -> Result<wire::Certificates, Refusal> {
         let in_use = self.certificates.in_use();
-        let authority = in_use.issuer.as_ref().ok_or_else(no_issuer)?;
+        let authority = in_use.issuer().ok_or_else(|| no_issuer(&in_use))?;
         let renewal = Renewal { authority, trusted: None, leaves: Some(in_use.lifetime()), issuer: false };
         renewal.certify(node, keys).map_err(|cause| Refusal::new(ErrorCode::Invalid, cause.to_string()))
     }
@@ -66,7 +66,7 @@ impl Renewer {
             return Err(Refusal::new(ErrorCode::Permission, "only voters can receive an issuing certificate"));
         }
         let in_use = self.certificates.in_use();
-        let issuer = in_use.issuer.as_ref().ok_or_else(no_issuer)?;
+        let issuer = in_use.issuer().ok_or_else(|| no_issuer(&in_use))?;
         Ok(wire::Issuer { certificate: issuer.certificate().pem(), key: issuer.key_pem() })
     }
 
@@ -85,10 +85,10 @@ pub(super) fn host_of(address: &str) -> String {
     host.parse::<IpAddr>().map_or_else(|_| host.to_owned(), |address| address.to_string())
 }
 
-pub(super) fn no_issuer() -> Refusal {
+pub(super) fn no_issuer(in_use: &InUse) -> Refusal {
     Refusal::new(
         ErrorCode::Unavailable,
-        "this node has no issuing certificate; create it with `raftkv-cli cert renew --ca DIR`",
+        format!("this node has no issuing certificate; {}", in_use.advice_without_issuer()),
     )
 }
 
@@ -126,10 +126,11 @@ async fn renew(renewer: &Renewer) -> anyhow::Result<()> {
     let (certificates, profile) = (renewer.certificates.clone(), renewer.profile());
     let in_use = certificates.in_use();
     let has_expired = in_use.credentials.expires_unix_seconds() < unix_seconds(SystemTime::now());
-    if !in_use.allows_issuers() || has_expired {
+    // A node must not undo its own revocation.
+    if !in_use.allows_issuers() || has_expired || in_use.is_listed() {
         return Ok(());
     }
-    let parts = if in_use.issuer.is_none() && profile.is_voter {
+    let parts = if in_use.issuer().is_none() && profile.is_voter {
         let wire::Issuer { certificate, key } = ask_voters(renewer, Kind::Issuer(wire::Empty {})).await?;
         Texts::from([(Part::Issuer, vec![certificate, key])])
     } else if in_use.is_rotating() {
@@ -176,7 +177,8 @@ async fn ask_voters<Reply: Message + Default>(renewer: &Renewer, request: Kind) 
             return Ok(reply);
         }
     }
-    None.context("no member with an issuing certificate responds; if all members are running, run `raftkv-cli cert renew --ca DIR`")
+    let advice = renewer.certificates.in_use().advice_without_issuer();
+    bail!("no member with an issuing certificate responds; if all members are running, {advice}")
 }
 
 /// The warnings that were logged recently.

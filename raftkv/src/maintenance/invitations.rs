@@ -59,7 +59,7 @@ pub(super) async fn enrol(
     }
     let mut invitation = Invitation::find(invitations, &request.token).await?;
     let in_use = invitations.certificates.in_use();
-    let issuer = in_use.issuer.as_ref().ok_or_else(no_issuer)?;
+    let issuer = in_use.issuer().ok_or_else(|| no_issuer(&in_use))?;
     let invalid = |cause: PkiError| Refusal::new(ErrorCode::Invalid, cause.to_string());
     let certify = |holder, key, lifetime| issuer.certify(&holder, key, Validity::lasting(lifetime)).map_err(invalid);
     let key = PublicKey::from_der(&request.key).map_err(invalid)?;

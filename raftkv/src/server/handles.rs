@@ -93,7 +93,11 @@ impl Handles {
             findings,
             is_unfit: Arc::default(),
             peer_paths: config.network.peer_paths(),
-            clients: Arc::new(ClientCertificates::new(recovered.shared.clone(), access_log.clone())),
+            clients: Arc::new(ClientCertificates::new(
+                recovered.shared.clone(),
+                access_log.clone(),
+                certificates.credentials().revocations().clone(),
+            )),
             access_log,
             times: RequestTimes::new(),
             watches: Arc::new(new_hub(&recovered.shared, memory.watch_events)),

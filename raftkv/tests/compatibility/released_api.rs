@@ -92,3 +92,13 @@ fn a_released_program_applies_a_log_with_newer_commands() {
         "{applied:?}"
     );
 }
+
+#[test]
+fn the_released_types_never_drop_the_revocation_lists() {
+    let text = include_str!("../../../deploy/raftkv.toml").replace("# crl = ", "crl = ");
+    let path = std::path::Path::new("raftkv.toml");
+    let error = Config::parse(&text, path).unwrap_err();
+    assert!(error.to_string().contains("tls.crl"), "{error}");
+    let whole = raftkv::Configuration::from(raftkv::Settings::parse(&text, path).unwrap());
+    assert!(toml::to_string(&whole).unwrap().contains("crl = \"revoked.crl\""));
+}

@@ -3,6 +3,7 @@
 #![expect(clippy::wildcard_enum_match_arm, reason = "most kinds of Markdown events do not matter here")]
 
 mod links;
+mod outside_ca;
 mod reference;
 mod tutorial;
 mod undo;

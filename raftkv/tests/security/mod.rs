@@ -6,3 +6,4 @@ mod identity;
 mod matrix;
 mod restarts;
 mod revocation;
+pub(crate) mod revocation_lists;

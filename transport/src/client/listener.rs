@@ -67,6 +67,7 @@ use protocol::internal::sharing::{Ledger, Plan, Resource};
 use protocol::proto::client as wire;
 use protocol::{Request, Response};
 use quinn::{Connection, SendStream, VarInt};
+use rustls::pki_types::CertificateDer;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicUsize;
@@ -89,10 +90,10 @@ pub trait ClientService: Send + Sync + 'static {
         false
     }
 
-    /// Returns a future that ends with a reason as soon as this certificate, in DER, is revoked. If it
+    /// Returns a future that ends with a reason as soon as a certificate of this chain is revoked. If one
     /// is revoked already, the first poll returns the reason. By default, no certificate is revoked.
     #[doc(hidden)]
-    fn until_revoked(&self, _certificate: &[u8], _source: &Source) -> BoxFuture<'static, String> {
+    fn until_revoked(&self, _chain: &[CertificateDer<'_>], _source: &Source) -> BoxFuture<'static, String> {
         Box::pin(std::future::pending())
     }
 
@@ -518,8 +519,7 @@ async fn reply_to_hello(
     if *draining.borrow() {
         return Err(Refusal::new(RefusalCode::Done, SHUTTING_DOWN));
     }
-    let mut revoked =
-        shared.service.until_revoked(tls::certificate_of(connection).as_deref().unwrap_or_default(), &source);
+    let mut revoked = shared.service.until_revoked(&tls::chain_of(connection), &source);
     if let Some(reason) = (&mut revoked).now_or_never() {
         return Err(Refusal::new(RefusalCode::NoIdentity, reason));
     }

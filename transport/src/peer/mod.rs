@@ -46,6 +46,7 @@ use crate::quic::path::PathOrder;
 use crate::quic::path::tcp_entrance::TcpEntrance;
 use crate::quic::tls::{Credentials, Protocol};
 use crate::quic::{self, Acceptor, Endpoint};
+use crate::revocations::Revocations;
 use bytes::Bytes;
 use incoming::Incoming;
 use outgoing::Queued;
@@ -288,6 +289,7 @@ pub(crate) struct Shared {
     pub(crate) is_leading: AtomicBool,
     pub(crate) limits: PeerLimits,
     pub(crate) order: PathOrder,
+    pub(crate) revocations: Revocations,
     pub(crate) handler: InboundHandler,
     pub(crate) votes: VoteHandler,
     pub(crate) replica: OnceLock<ReplicaHandler>,
@@ -369,6 +371,7 @@ impl PeerLinks {
             is_leading: AtomicBool::new(false),
             limits: config.limits,
             order,
+            revocations: config.credentials.revocations().clone(),
             handler,
             votes,
             replica: OnceLock::new(),

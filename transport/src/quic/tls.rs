@@ -15,10 +15,12 @@
 //! skip the certificate, which must be checked on *every* connection. Without resumption there is
 //! no 0-RTT either.
 //!
-//! Revocation is not supported. If a key is stolen, rotate the CA.
+//! A node's credentials also carry its revocation lists ([`Revocations`]). The listening side applies
+//! them after the handshake too, and the dialling side applies them before it presents its certificate.
 
 use crate::quic::error::{Refusal, RefusalCode};
 use crate::quic::verifier::{ClientVerifier, OwnCertificate, ServerVerifier};
+use crate::revocations::Revocations;
 use aws_lc_rs::hmac;
 use parking_lot::RwLock;
 use pki::Certificate;
@@ -84,6 +86,7 @@ pub struct Credentials {
     /// The files to read again when a handshake fails.
     paths: Option<Arc<CredentialPaths>>,
     accepts_expired: bool,
+    revocations: Revocations,
 }
 
 // Released versions have these traits, which the locks of parking_lot would remove.
@@ -203,6 +206,20 @@ impl Credentials {
         Credentials { accepts_expired: true, ..self }
     }
 
+    /// Refuses the certificates that these lists revoke.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_revocations(self, revocations: Revocations) -> Credentials {
+        Credentials { revocations, ..self }
+    }
+
+    /// Returns the revocation lists that apply to the other side.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn revocations(&self) -> &Revocations {
+        &self.revocations
+    }
+
     pub(crate) fn current(&self) -> Arc<Material> {
         self.current.read().clone()
     }
@@ -244,7 +261,14 @@ impl Credentials {
         let authorities = Certificate::all(&String::from_utf8_lossy(authority));
         let material = Material { roots, clients, certificate: Arc::new(certified), authorities, expires };
         let current = Arc::new(RwLock::new(Arc::new(material)));
-        Ok(Credentials { current, identity, endpoints, paths: None, accepts_expired: false })
+        Ok(Credentials {
+            current,
+            identity,
+            endpoints,
+            paths: None,
+            accepts_expired: false,
+            revocations: Revocations::default(),
+        })
     }
 
     /// Returns the configuration of an endpoint that, after a restart, resets the connections of
@@ -395,12 +419,12 @@ fn expiry(leaf: &CertificateDer<'_>) -> Option<UnixTime> {
 
 /// Returns the identity that the other side has proved.
 pub(crate) fn identity_of(connection: &quinn::Connection) -> Result<Identity, IdentityError> {
-    Identity::from_certificate(&certificate_of(connection).ok_or(IdentityError::Missing)?)
+    Identity::from_certificate(chain_of(connection).first().ok_or(IdentityError::Missing)?)
 }
 
-/// Returns the certificate that the other side has presented.
-pub(crate) fn certificate_of(connection: &quinn::Connection) -> Option<CertificateDer<'static>> {
-    connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?.into_iter().next()
+/// Returns the certificates that the other side has presented, beginning with its own.
+pub(crate) fn chain_of(connection: &quinn::Connection) -> Vec<CertificateDer<'static>> {
+    connection.peer_identity().and_then(|any| any.downcast().ok()).map(|chain| *chain).unwrap_or_default()
 }
 
 /// Checks that the other side belongs to this cluster and has one of the roles.

@@ -113,6 +113,13 @@ impl ServerCertVerifier for ServerVerifier {
             },
             ServerVerifier::Deferred => {}
         }
+        if let ServerVerifier::Valid(credentials) | ServerVerifier::ValidOnce(credentials) = self {
+            let presented: Vec<_> = std::iter::once(leaf).chain(intermediates).collect();
+            let revocations = credentials.revocations();
+            if revocations.refusal(revocations.chain(&presented).as_ref()).is_some() {
+                return Err(CertificateError::Revoked.into());
+            }
+        }
         Ok(ServerCertVerified::assertion())
     }
 

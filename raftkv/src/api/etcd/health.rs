@@ -51,8 +51,8 @@ impl EtcdService {
         let Some(status) = ticket.status().await.ok().filter(|_| !self.gate.draining.has_begun()) else {
             return Some("RANGE ERROR:etcdserver: server stopped".to_owned());
         };
-        if self.diagnostics.certificates.in_use().has_expired() {
-            return Some(crate::node::certificates::EXPIRED.trim_end().to_owned());
+        if let Some(fault) = self.diagnostics.certificates.in_use().fault() {
+            return Some(fault.trim_end().to_owned());
         }
         let restrictions = ticket.state().reader().restrictions();
         if restrictions.has_alarm(AlarmKind::Corrupt) {

@@ -94,7 +94,7 @@ fn check_certificates(config: &Configuration, section: &mut Section<'_>) {
     if issuer.exists() && certificates.iter().all(|certificate| certificate.name != "issuer") {
         let advice = "restore issuer.crt and issuer.key, or remove both so that another voter provides them";
         let cause = anyhow!(
-            "{} has no matching key or is from another CA, so it cannot renew certificates; {advice}",
+            "{} has no matching key, is revoked or is from another CA, so it cannot renew certificates; {advice}",
             issuer.display()
         );
         section.error(Failure::new(TLS, cause));

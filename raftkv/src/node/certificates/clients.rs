@@ -1,18 +1,23 @@
-//! The certificates with which clients connect, and the check against the revocations in the state.
+//! The certificates with which clients connect, and the check against the revocations in the state and
+//! in the revocation lists.
 
 use crate::node::access_log::AccessLog;
-use futures_util::future::{BoxFuture, FutureExt, pending};
+use futures_util::future::{BoxFuture, Either, pending, select};
 use parking_lot::Mutex;
-use pki::internal::revocation::ClientCertificate;
+use pki::internal::revocation::{ASK_FOR_CERTIFICATE, ClientCertificate};
+use pki::internal::revocation_list::Chain;
 use protocol::internal::Source;
 use protocol::internal::formats::unix_seconds;
 use protocol::internal::operations as wire;
 use replica::internal::shared_state::SharedState;
+use rustls::pki_types::CertificateDer;
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::SystemTime;
 use storage::internal::Restrictions;
 use tokio::sync::watch;
+use transport::internal::Revocations;
 
 /// The number of certificates that a node remembers.
 const SEEN_MAX: usize = 4096;
@@ -25,12 +30,15 @@ pub(crate) struct ClientCertificates {
     shared: Arc<SharedState>,
     access_log: Arc<AccessLog>,
     rules: watch::Sender<Rules>,
+    lists: Revocations,
     /// Each certificate by its ID.
     seen: Mutex<BTreeMap<String, Seen>>,
 }
 
 struct Seen {
     certificate: ClientCertificate,
+    /// The chain of the latest connection, if the node has revocation lists.
+    chain: Option<Chain>,
     last_connected: u64,
     /// Each open connection holds a reference.
     connections: Arc<()>,
@@ -54,8 +62,14 @@ impl Rules {
 }
 
 impl ClientCertificates {
-    pub(crate) fn new(shared: Arc<SharedState>, access_log: Arc<AccessLog>) -> ClientCertificates {
-        ClientCertificates { rules: watch::Sender::new(Rules::of(&shared)), shared, access_log, seen: Mutex::default() }
+    pub(crate) fn new(shared: Arc<SharedState>, access_log: Arc<AccessLog>, lists: Revocations) -> ClientCertificates {
+        ClientCertificates {
+            rules: watch::Sender::new(Rules::of(&shared)),
+            shared,
+            access_log,
+            lists,
+            seen: Mutex::default(),
+        }
     }
 
     /// Checks the open connections again if the rules have changed. Call it after applying entries.
@@ -70,24 +84,39 @@ impl ClientCertificates {
     }
 
     /// Records a connection. The returned future ends with a reason once its certificate is revoked.
-    pub(crate) fn until_revoked(&self, der: &[u8], source: &Source) -> BoxFuture<'static, String> {
-        let Some(certificate) = ClientCertificate::parse(der) else { return pending().boxed() };
-        let connection = self.remember(certificate.clone());
+    pub(crate) fn until_revoked(
+        &self,
+        presented: &[CertificateDer<'_>],
+        source: &Source,
+    ) -> BoxFuture<'static, String> {
+        let chain = self.lists.chain(presented);
+        let listed = self.lists.until_listed(chain.clone());
+        // Only a list can revoke the certificate of a node.
+        let Some(certificate) = presented.first().and_then(|own| ClientCertificate::parse(own)) else { return listed };
+        let connection = self.remember(certificate.clone(), chain);
         source.attach(certificate.clone());
         let address = source.address();
         let (mut rules, access_log) = (self.rules.subscribe(), self.access_log.clone());
         Box::pin(async move {
             let _connection = connection;
-            loop {
-                let refusal = rules.borrow_and_update().refusal(&certificate);
-                if let Some(reason) = refusal {
-                    access_log.denied(Some(&certificate.user), address, "connect", &reason);
-                    return reason;
+            let in_state = async {
+                loop {
+                    let refusal = rules.borrow_and_update().refusal(&certificate);
+                    if let Some(reason) = refusal {
+                        return reason;
+                    }
+                    if rules.changed().await.is_err() {
+                        return pending().await;
+                    }
                 }
-                if rules.changed().await.is_err() {
-                    return pending().await;
-                }
-            }
+            };
+            // `tokio::select!` may yield before it polls a branch, but the first poll decides about admission.
+            let reason = match select(listed, pin!(in_state)).await {
+                Either::Left((reason, _)) => format!("{reason}; {ASK_FOR_CERTIFICATE}"),
+                Either::Right((reason, _)) => reason,
+            };
+            access_log.denied(Some(&certificate.user), address, "connect", &reason);
+            reason
         })
     }
 
@@ -98,13 +127,13 @@ impl ClientCertificates {
 
     pub(crate) fn list(&self) -> wire::ClientCertificates {
         let rules = self.rules.borrow().clone();
-        let describe = |Seen { certificate, last_connected, .. }: &Seen| wire::ClientCertificate {
+        let describe = |seen @ Seen { certificate, last_connected, .. }: &Seen| wire::ClientCertificate {
             id: certificate.id.clone(),
             user: certificate.user.clone(),
             issued: certificate.issued,
             expires: certificate.expires,
             last_connected: *last_connected,
-            is_revoked: rules.refusal(certificate).is_some(),
+            is_revoked: self.is_revoked(&rules, seen),
         };
         let revocations = rules.restrictions.revocations.iter();
         wire::ClientCertificates {
@@ -122,14 +151,20 @@ impl ClientCertificates {
             .values()
             .filter(|it| Arc::strong_count(&it.connections) > 1 || now < it.last_connected + IN_USE_SECONDS);
         let expiring = in_use
-            .map(|it| &it.certificate)
-            .filter(|it| expires_soon(it.issued, it.expires, now) && rules.refusal(it).is_none());
+            .filter(|it| {
+                expires_soon(it.certificate.issued, it.certificate.expires, now) && !self.is_revoked(&rules, it)
+            })
+            .map(|it| &it.certificate);
         expiring
             .min_by_key(|it| it.expires)
             .map(|it| wire::ExpiringCertificate { expires: it.expires, user: Some(it.user.clone()) })
     }
 
-    fn remember(&self, certificate: ClientCertificate) -> Arc<()> {
+    fn is_revoked(&self, rules: &Rules, seen: &Seen) -> bool {
+        rules.refusal(&seen.certificate).or_else(|| self.lists.refusal(seen.chain.as_ref())).is_some()
+    }
+
+    fn remember(&self, certificate: ClientCertificate, chain: Option<Chain>) -> Arc<()> {
         let mut seen = self.seen.lock();
         let connections = seen.remove(&certificate.id).map(|known| known.connections).unwrap_or_default();
         if seen.len() >= SEEN_MAX
@@ -138,7 +173,10 @@ impl ClientCertificates {
             seen.remove(&oldest);
         }
         let last_connected = unix_seconds(SystemTime::now());
-        seen.insert(certificate.id.clone(), Seen { certificate, last_connected, connections: connections.clone() });
+        seen.insert(
+            certificate.id.clone(),
+            Seen { certificate, chain, last_connected, connections: connections.clone() },
+        );
         connections
     }
 }

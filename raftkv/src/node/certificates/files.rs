@@ -130,8 +130,12 @@ fn hash_of(path: &Path) -> u64 {
 }
 
 fn read(path: &Path) -> Result<String, CredentialsError> {
+    read_bytes(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+}
+
+pub(super) fn read_bytes(path: &Path) -> Result<Vec<u8>, CredentialsError> {
     match pki::internal::small_file::read(path) {
-        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+        Ok(bytes) => Ok(bytes),
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => Err(CredentialsError::Missing { path: path.into() }),
         Err(cause) => Err(CredentialsError::Unreadable { path: path.into(), cause }),
     }

@@ -7,6 +7,7 @@
 pub(crate) mod clients;
 mod files;
 mod in_use;
+mod revocation_file;
 
 pub(crate) use files::{Part, Texts};
 pub(crate) use in_use::InUse;
@@ -15,9 +16,11 @@ use crate::config::Configuration;
 use anyhow::{Context, ensure};
 use files::CertificateFiles;
 use parking_lot::Mutex;
+use pki::internal::revocation_list::Sha256Digest;
 use prost::Message;
 use protocol::internal::formats::unix_seconds;
 use replica::internal::error::StartError;
+use revocation_file::RevocationFile;
 use rustls::ServerConfig;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,9 +28,6 @@ use std::time::SystemTime;
 use tokio::sync::watch;
 use transport::proto::admin as wire;
 use transport::{Algorithm, Credentials, HttpsOptions, PkiError, PrivateKey};
-
-/// The response to health checks once a certificate has expired.
-pub(crate) const EXPIRED: &str = "a certificate of this node has expired; renew it: raftkv-cli cert renew --ca DIR\n";
 
 /// The credentials that the node with this configuration would start with.
 ///
@@ -40,6 +40,7 @@ pub fn credentials_of(config: &Configuration) -> Result<Credentials, StartError>
 /// The certificates that a node uses, and the files in which they are stored.
 pub(crate) struct Certificates {
     files: CertificateFiles,
+    revocation_file: Option<RevocationFile>,
     /// The credentials that all ports and connections share.
     credentials: Credentials,
     https: Option<watch::Sender<Arc<ServerConfig>>>,
@@ -73,9 +74,12 @@ impl Certificates {
     pub(crate) fn load(config: &Configuration, https_options: HttpsOptions) -> Result<Certificates, StartError> {
         let files = CertificateFiles::of(config);
         let identity = format!("raftkv://{}/node/{}", config.cluster.id, config.node.id);
-        let in_use = InUse::check(files.read()?, &files, &identity, https_options)?;
+        let revocation_file = config.crl.as_deref().map(RevocationFile::load).transpose()?;
+        let revocations = revocation_file.as_ref().map(RevocationFile::revocations).unwrap_or_default();
+        let in_use = InUse::check(files.read()?, &files, &identity, https_options, revocations)?;
         Ok(Certificates {
             files,
+            revocation_file,
             credentials: in_use.credentials.clone(),
             https: in_use.https.clone().map(watch::Sender::new),
             https_options,
@@ -101,6 +105,12 @@ impl Certificates {
         self.in_use.lock().clone()
     }
 
+    /// Returns the SHA-256 of the DER of each revocation list that is in effect.
+    #[expect(dead_code, reason = "the preflight of a migration compares the digests with those of etcd's lists")]
+    pub(crate) fn revocation_list_digests(&self) -> Vec<Sha256Digest> {
+        self.revocation_file.as_ref().map(RevocationFile::digests).unwrap_or_default()
+    }
+
     /// Records why the files on disk cannot be used, or that they can.
     pub(crate) fn set_unusable(&self, cause: Option<String>) {
         *self.unusable.lock() = cause;
@@ -113,7 +123,7 @@ impl Certificates {
 
     pub(crate) fn status(&self) -> wire::CertificateStatus {
         let in_use = self.in_use();
-        let renews = in_use.issuer.is_some() || in_use.allows_issuers() && !self.lacks_signer.load(Ordering::Relaxed);
+        let renews = in_use.issuer().is_some() || in_use.allows_issuers() && !self.lacks_signer.load(Ordering::Relaxed);
         wire::CertificateStatus {
             node: self.credentials.identity().node_id().expect("checked when they were loaded").0,
             now: unix_seconds(SystemTime::now()),
@@ -168,16 +178,23 @@ impl Certificates {
         texts.extend(parts.clone());
         let checked = self.check(texts).context("the new certificates cannot be used")?;
         ensure!(
-            checked.issuer.is_some() || !parts.contains_key(&Part::Issuer),
-            "the issuer does not belong to a trusted CA"
+            checked.issuer().is_some() || !parts.contains_key(&Part::Issuer),
+            "the issuer does not belong to a trusted CA, or is revoked"
         );
         self.files.write(parts)?;
         self.switch_to(checked);
         Ok(())
     }
 
-    /// Reloads the files if they have changed. Blocks.
+    /// Reloads the files if they have changed. Fails if the node could not start with them. Blocks.
     pub(crate) fn reload(&self) -> Result<(), StartError> {
+        let lists = self.revocation_file.as_ref().map_or(Ok(()), RevocationFile::reload);
+        self.reload_certificates()?;
+        self.in_use().check_unlisted(&self.files)?;
+        Ok(lists?)
+    }
+
+    fn reload_certificates(&self) -> Result<(), StartError> {
         let _changing = self.changing.lock();
         let texts = self.files.read()?;
         if texts != self.in_use().texts {
@@ -187,7 +204,8 @@ impl Certificates {
     }
 
     fn check(&self, texts: Texts) -> Result<InUse, StartError> {
-        InUse::check(texts, &self.files, &self.credentials.identity().to_string(), self.https_options)
+        let identity = self.credentials.identity().to_string();
+        InUse::check(texts, &self.files, &identity, self.https_options, self.credentials.revocations().clone())
     }
 
     fn switch_to(&self, checked: InUse) {
@@ -198,7 +216,7 @@ impl Certificates {
         tracing::info!(
             expires = protocol::internal::formats::date(self.credentials.expires_unix_seconds()),
             authorities = self.credentials.authorities().len(),
-            issuer = checked.issuer.is_some(),
+            issuer = checked.issuer().is_some(),
             "new certificates are in use"
         );
         *self.in_use.lock() = Arc::new(checked);

@@ -7,8 +7,10 @@ use crate::metrics::Metrics;
 use crate::metrics::findings::Findings;
 use crate::node::disk::own_files::IDENTITY;
 use flume::Receiver;
+use pki::internal::revocation_list::RevocationLists;
 use replica::internal::shared_state::SharedState;
 use rustix::io::Errno;
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -17,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use storage::state::{EngineError, RocksEngine};
+use xxhash_rust::xxh3::xxh3_64;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Inodes are scarce if fewer than this many, and fewer than a tenth, are free.
@@ -32,6 +35,9 @@ pub(crate) struct FileCheck {
     identity: Option<Vec<u8>>,
     /// The certificates and keys that this start has found.
     pem_files: Vec<PathBuf>,
+    crl: Option<PathBuf>,
+    /// The hash of the last contents of `crl` that were intact, because parsing a long list takes time.
+    intact_crl: Cell<Option<u64>>,
 }
 
 impl FileCheck {
@@ -46,7 +52,16 @@ impl FileCheck {
         let files = [tls.ca, tls.cert, tls.key, tls.api_cert, tls.api_key];
         let pem_files = files.into_iter().chain(tls.api_client_ca).filter(|file| file.is_file()).collect();
         let identity = fs::read(data_dir.join(IDENTITY)).ok();
-        FileCheck { shared, findings, metrics, data_dir, identity, pem_files }
+        FileCheck {
+            shared,
+            findings,
+            metrics,
+            data_dir,
+            identity,
+            pem_files,
+            crl: config.crl.clone(),
+            intact_crl: Cell::default(),
+        }
     }
 
     /// Runs until the sender of `stop` is dropped.
@@ -93,6 +108,14 @@ impl FileCheck {
         let is_unchanged = |contents: &[u8]| self.identity.as_ref().is_none_or(|identity| identity == contents);
         describe_fault(&self.data_dir.join(IDENTITY), is_unchanged)
             .or_else(|| self.pem_files.iter().find_map(|file| describe_fault(file, is_pem)))
+            .or_else(|| describe_fault(self.crl.as_ref()?, |contents| self.is_crl(contents)))
+    }
+
+    fn is_crl(&self, contents: &[u8]) -> bool {
+        let hash = Some(xxh3_64(contents));
+        let is_intact = self.intact_crl.get() == hash || RevocationLists::parse(contents).is_ok();
+        self.intact_crl.set(hash.filter(|_| is_intact));
+        is_intact
     }
 
     /// A file system without a limit reports zero inodes.
@@ -104,7 +127,7 @@ impl FileCheck {
 }
 
 fn describe_fault(file: &Path, is_intact: impl Fn(&[u8]) -> bool) -> Option<String> {
-    match fs::read(file) {
+    match pki::internal::small_file::read(file) {
         Ok(contents) => (!is_intact(&contents)).then(|| format!("{} is incomplete or damaged", file.display())),
         Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) => None,
         Err(error) => Some(format!("{}: {error}", file.display())),

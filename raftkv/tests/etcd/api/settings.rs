@@ -5,6 +5,7 @@ use super::access::{NO_USER, guard};
 use super::{Watches, get, put, refusal};
 use crate::common::https::grpc;
 use crate::common::{Cluster, DEADLINE, stderr};
+use crate::security::revocation_lists::{install, list_by};
 use etcd_api::etcdserverpb::kv_client::KvClient;
 use etcd_api::etcdserverpb::lease_client::LeaseClient;
 use etcd_api::etcdserverpb::{Compare, LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, TxnRequest};
@@ -66,6 +67,10 @@ impl Migrated {
         certificate: &[u8],
         key: &KeyPair,
     ) -> io::Result<String> {
+        self.read_with(&self.connector(version, certificate, key)).await
+    }
+
+    fn connector(&self, version: &'static SupportedProtocolVersion, certificate: &[u8], key: &KeyPair) -> TlsConnector {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let key = provider.key_provider.load_private_key(PrivatePkcs8KeyDer::from(key.serialize_der()).into());
         let certified = CertifiedKey::new(vec![certificate.to_vec().into()], key.unwrap());
@@ -76,9 +81,13 @@ impl Migrated {
             .unwrap()
             .with_root_certificates(roots)
             .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
+        Arc::new(config).into()
+    }
+
+    async fn read_with(&self, connector: &TlsConnector) -> io::Result<String> {
         let stream = self.dial().await;
         let name = stream.peer_addr().unwrap().ip().into();
-        read_key(TlsConnector::from(Arc::new(config)).connect(name, stream).await?).await
+        read_key(connector.connect(name, stream).await?).await
     }
 
     async fn logs(&self, words: &str) {
@@ -163,6 +172,34 @@ async fn a_certificate_of_version_one_needs_a_trusted_signature_a_valid_date_and
     }
     for reason in ["BadSignature", "signed it directly", "Expired"] {
         node.logs(reason).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revocation_list_refuses_old_clients_and_clients_that_try_to_resume() {
+    let mut node = Migrated::start("allow_tls12 = true\nallow_x509_v1 = true").await;
+    let list = |serials: &[u64]| list_by(&node.authority.pem(), serials.iter().map(|serial| (*serial).into()));
+    node.cluster.nodes[0].stop();
+    install(&node.cluster.nodes[0], list(&[3]).der());
+    node.cluster.nodes[0].set("tls", "crl", "list.crl");
+    node.cluster.start_all().await;
+    let key = KeyPair::generate().unwrap();
+    let mut parameters = CertificateParams::default();
+    parameters.serial_number = Some(2.into());
+    let current = parameters.signed_by(&key, &node.authority).unwrap().der().to_vec();
+    let certificates = [version_one(&key, node.authority.key(), FUTURE), current];
+    // A connector keeps its sessions, and resumes them if the server allows that.
+    let connectors =
+        [&TLS12, &TLS13].map(|version| certificates.each_ref().map(|it| node.connector(version, it, &key)));
+    for connector in connectors.as_flattened() {
+        assert_succeeds(node.read_with(connector).await);
+    }
+
+    install(&node.cluster.nodes[0], list(&[1, 2]).der());
+    node.logs("new revocation lists are in use").await;
+    for connector in connectors.as_flattened() {
+        let response = node.read_with(connector).await.unwrap();
+        assert!(response.starts_with("HTTP/1.1 401") && response.contains("was revoked"), "{response}");
     }
 }
 

@@ -158,7 +158,8 @@ impl ClientConnection {
         let reply = wire::HelloReply::decode(frame.body)
             .map_err(|cause| ConnectError::Protocol { address: address.to_owned(), reason: cause.to_string() })?;
         let inner = Inner::start(&connection, send, reader, early);
-        tokio::spawn(end_with_node(inner.clone(), path.clone(), port));
+        let revoked = credentials.revocations().until_peer_listed(&connection);
+        tokio::spawn(end_with_node(inner.clone(), path.clone(), port, revoked));
         let negotiated = tls::negotiated(&connection, &peer);
         Ok((ClientConnection { inner, negotiated, remote, path }, reply))
     }

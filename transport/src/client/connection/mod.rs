@@ -550,11 +550,12 @@ impl Drop for EndOnDrop {
     }
 }
 
-/// Ends the connection when the node's process has died.
-async fn end_with_node(inner: Arc<Inner>, path: Path, port: Protocol) {
+/// Ends the connection when the node's process has died, or its certificate is revoked.
+async fn end_with_node(inner: Arc<Inner>, path: Path, port: Protocol, revoked: impl Future<Output = String>) {
     tokio::select! {
         biased;
         _ = inner.connection.closed() => {}
+        cause = revoked => drop(EndOnDrop { inner: inner.clone(), cause }),
         cause = path.lost(&inner.connection, port) => drop(EndOnDrop { inner: inner.clone(), cause }),
     }
 }

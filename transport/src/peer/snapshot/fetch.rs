@@ -203,8 +203,11 @@ impl SnapshotClient {
             received: 0,
         };
         let close = async {
-            abandoned.await;
-            connection.close(0u32.into(), b"abandoned");
+            let reason = tokio::select! {
+                () = abandoned => "abandoned".to_owned(),
+                reason = self.config.credentials.revocations().until_peer_listed(&connection) => reason,
+            };
+            connection.close(0u32.into(), reason.as_bytes());
             std::future::pending().await
         };
         let outcome = tokio::select! {

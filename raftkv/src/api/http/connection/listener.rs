@@ -249,9 +249,9 @@ async fn establish(
         let mut client = Connection::new(name, address, false);
         client.has_unnamed_certificate = is_unnamed;
         client.has_common_name = !is_unnamed && lacks_identity(session.peer_certificates());
-        let checked = shared.rules.certificates.as_ref().zip(session.peer_certificates().and_then(<[_]>::first));
+        let checked = shared.rules.certificates.as_ref().zip(session.peer_certificates());
         let mut revoked =
-            checked.map_or_else(|| pending().boxed(), |(known, own)| known.until_revoked(own, &client.link.source));
+            checked.map_or_else(|| pending().boxed(), |(known, chain)| known.until_revoked(chain, &client.link.source));
         // The connection stays open in this case, so that its requests can be told the reason.
         client.revoked = (&mut revoked).now_or_never();
         let revoked = if client.revoked.is_some() { pending().boxed() } else { revoked };

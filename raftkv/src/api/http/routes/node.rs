@@ -59,7 +59,7 @@ pub(crate) async fn is_ready(State(api): State<Arc<HttpApi>>, ticket: Ticket) ->
         None => "the node is stopping\n",
         Some(status) if status.standing == Standing::Removed.name() => "this node was removed from the cluster\n",
         Some(status) if status.standing == Standing::Joining.name() => "this node has not joined the cluster yet\n",
-        Some(_) if api.diagnostics.certificates.in_use().has_expired() => crate::node::certificates::EXPIRED,
+        Some(_) if let Some(fault) = api.diagnostics.certificates.in_use().fault() => fault,
         Some(status) if status.under_repair => "this node has lost data, and the other nodes are repairing it\n",
         Some(status) if status.leader.is_none() => "no leader is known\n",
         Some(_) if ticket.is_behind(AGE_MAX) => "this node has not caught up with the leader yet\n",
