@@ -230,7 +230,7 @@ groups:
       - alert: RaftkvNeedsAttention
         expr: |-
           max by (job, kind, member) (
-            raftkv_health_problem{kind=~"damaged|file_unusable|inodes_low|certificate_expires|link_.*|backup_fails|backup_gap"}
+            raftkv_health_problem{kind=~"damaged|file_unusable|inodes_low|certificate_expires|link_.*|backup_fails|backup_gap|not_listening"}
           )
         for: 1m
         labels: { severity: warning }

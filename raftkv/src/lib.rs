@@ -81,6 +81,10 @@ pub mod internal {
         pub use crate::launch::*;
     }
 
+    pub mod listeners {
+        pub use crate::config::listeners::*;
+    }
+
     pub mod log_output {
         pub use crate::log_output::*;
     }

@@ -230,6 +230,10 @@ fn warnings(one: &Observation, works: bool) -> Vec<Finding> {
         let next = "when the settings are fixed, remove elections.ignore_cluster_timeouts from its configuration, and restart it";
         found.push(finding(Kind::TimeoutsIgnored, "it ignores the timeouts that are set in the cluster", next));
     }
+    for listener in &report.unserved_listeners {
+        let next = "stop etcd or whatever else holds the address, or correct the listeners in the node's configuration";
+        found.push(finding(Kind::NotListening, format!("it does not serve etcd's former address {listener}"), next));
+    }
     if let Some(error) = &report.access_log_error {
         let message = format!("it cannot write its access log: {error}");
         found.push(finding(Kind::AccessLogFails, message, "check access_log.path in its configuration"));

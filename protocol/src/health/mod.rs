@@ -83,6 +83,7 @@ pub enum Kind {
     LinkFallback,
     BackupFails,
     BackupGap,
+    NotListening,
 }
 
 /// One thing that is wrong.

@@ -34,7 +34,7 @@ pub fn api_name(text: &str) -> Result<String, String> {
     }
 }
 
-/// The section `[api]`. It applies only to the port `node.listen_api`.
+/// The section `[api]`. It applies only to `node.listen_api` and to the further listeners of that API.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[non_exhaustive]
@@ -54,6 +54,16 @@ pub struct ApiConfig {
     /// A second address for the HTTPS port, which the node binds as soon as a migration from etcd has
     /// finished and the address is free.
     pub listen_after_migration: Option<SocketAddr>,
+    /// Further listeners, as URLs such as `http://127.0.0.1:2379`. The scheme decides for each listener
+    /// whether it serves clients without TLS.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub listeners: Vec<String>,
+    /// Like `listeners`, but bound as soon as a migration from etcd has finished and the address is free.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub listeners_after_migration: Vec<String>,
+    /// The client URLs of this node in etcd's member list.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub advertise_urls: Vec<String>,
     /// Whether clients may use TLS 1.2. Default false.
     pub allow_tls12: bool,
     /// Whether clients may present an X.509 version 1 certificate that a CA in `tls.api_client_ca`
@@ -62,8 +72,8 @@ pub struct ApiConfig {
     /// Whether clients that use TLS without any credentials have full access while access control
     /// is disabled. Default false.
     pub insecure_allow_anonymous: bool,
-    /// Whether clients may connect without TLS, from any address and under any host name. They have
-    /// full access while access control is disabled. Default false.
+    /// Whether clients may connect to `node.listen_api` and `listen_after_migration` without TLS, from any
+    /// address and under any host name. They have full access while access control is disabled. Default false.
     pub insecure_allow_plaintext: bool,
 }
 
@@ -93,7 +103,13 @@ impl ApiConfig {
 
     /// Returns a warning for each insecure setting that is enabled.
     pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut urls = self.listeners.iter().chain(&self.listeners_after_migration);
         let warnings = [
+            (
+                urls.any(|url| url.to_ascii_lowercase().contains("insecure-http")),
+                "a listener has the scheme insecure-http, so keys and passwords may cross the network unencrypted, and \
+                 anybody who can reach it has full access while access control is disabled",
+            ),
             (
                 self.insecure_allow_anonymous,
                 "api.insecure_allow_anonymous is set, so anybody who can reach the API port has full access while \
@@ -136,6 +152,7 @@ impl ApiConfig {
                 return Err((key, problem.to_owned()));
             }
         }
+        super::listeners::check(config)?;
         within("api.delete_keys_max", self.delete_keys_max().into(), 1_000, 100_000_000)?;
         let Some(operations) = self.etcd_transaction_operations_max else { return Ok(()) };
         let most = config.cluster.limits.transaction_operations_max;

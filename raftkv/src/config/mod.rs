@@ -13,6 +13,7 @@ pub(crate) mod cluster_settings;
 pub(crate) mod environment;
 mod file;
 mod limits;
+pub(crate) mod listeners;
 mod network;
 mod resources;
 mod sections;

@@ -102,6 +102,7 @@ impl Monitor {
         if let Some(time) = verdict.backed_up_through {
             self.health.record_backed_up(time);
         }
+        node.listeners.observe(all);
         let others = all.iter().filter(|one| one.is_voter() && !one.member.as_ref().is_some_and(|it| self.is_own(it)));
         let room = others.filter_map(|one| one.report.as_ref()?.disk_room_bytes).min();
         node.inbox.push(Input::OthersDiskRoom(room));

@@ -96,7 +96,13 @@ impl Maintenance {
     async fn control(&self, ticket: &Ticket, request: Control) -> Reply {
         if matches!(request, Control::Settings(_)) {
             let capacity_bytes = ticket.status().await?.capacity_bytes();
-            return Ok(node_settings::in_effect(&self.executor, capacity_bytes, self.settings).encode_to_vec());
+            return Ok(node_settings::in_effect(
+                &self.executor,
+                &self.diagnostics.certificates,
+                capacity_bytes,
+                self.settings.clone(),
+            )
+            .encode_to_vec());
         }
         let reply = replica::internal::control::execute(&self.executor.service, &request).await?;
         self.has_controlled.notify_one();

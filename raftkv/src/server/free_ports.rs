@@ -1,6 +1,7 @@
 //! Finds out whether the ports of a node are free, before it starts and after it has stopped.
 
 use crate::config::Configuration;
+use crate::config::listeners::api_listeners;
 use replica::internal::error::StartError;
 use std::io::{self, ErrorKind};
 use std::net::{TcpListener, UdpSocket};
@@ -41,5 +42,7 @@ fn first_in_use(config: &Configuration) -> Option<StartError> {
     udp(config.listen_client(), "node.listen_client, UDP")
         .or_else(|| udp(config.listen_peer(), "node.listen_peer, UDP"))
         .or_else(|| tcp(config.node.listen_http?, "node.listen_http, TCP"))
-        .or_else(|| tcp(config.node.listen_api?, "node.listen_api, TCP"))
+        .or_else(|| {
+            api_listeners(config).iter().filter(|it| !it.is_after_migration).find_map(|it| tcp(it.address, it.origin))
+        })
 }

@@ -20,6 +20,7 @@ use crate::service::draining::Draining;
 use crate::service::executor::Executor;
 use crate::service::health::Health;
 use crate::service::host::ServerHost;
+use crate::service::listeners::Listeners;
 use crate::service::local_node::LocalNode;
 use crate::service::records::RequestTimes;
 use crate::service::settings::LiveSettings;
@@ -103,6 +104,7 @@ impl Handles {
             watches: Arc::new(new_hub(&recovered.shared, memory.watch_events)),
             applied: Arc::new(AppliedEntries::new(recovered.shared.clone())),
             members,
+            listeners: Listeners::new(config),
             removal,
             draining: Draining::default(),
             reporter,

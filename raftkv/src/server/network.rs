@@ -1,11 +1,12 @@
 //! Binds the ports of a node, and connects it to the other members.
 
 use super::handles::Handles;
-use super::take_over::{bind, bind_after_migration};
+use super::take_over::bind_after_migration;
 use crate::api::etcd::GrpcMetrics;
 use crate::api::http::{ApiListener, ClientRules, HttpApi};
 use crate::api::quic::QuicApi;
 use crate::api::status_page;
+use crate::config::listeners::api_listeners;
 use crate::config::{Configuration, MemoryPlan, check_new_address};
 use crate::maintenance::Maintenance;
 use crate::maintenance::diagnostics::{Diagnostics, GrpcSeries};
@@ -15,8 +16,9 @@ use crate::node::peers::snapshots::LocalSnapshots;
 use crate::node::threads::driver::DriverThread;
 use crate::service::executor::Executor;
 use crate::service::gate::Gate;
+use crate::service::listeners::bind;
 use crate::service::sharing::connections::Connections;
-use futures_util::future::{FutureExt, pending};
+use futures_util::future::{FutureExt, ready};
 use proof::SignedVote;
 use protocol::internal::sharing::Resource;
 use replica::internal::driver::Input;
@@ -113,7 +115,7 @@ pub(super) async fn listen(
 /// the node binds it last, and also runs without it.
 pub(super) fn accept_tunnels(config: &Configuration, links: &PeerLinks) {
     let address = config.listen_peer();
-    if config.api.listen_after_migration.is_some_and(|later| later.port() == address.port()) {
+    if api_listeners(config).iter().any(|it| it.is_after_migration && it.address.port() == address.port()) {
         return;
     }
     match bind(address) {
@@ -253,7 +255,7 @@ async fn start_http(
     Ok(Some(stop))
 }
 
-/// Binds the port of the HTTPS API, if there is one.
+/// Binds the listeners of the HTTP and etcd APIs, if there are any.
 fn start_api(
     config: &Configuration,
     handles: &Handles,
@@ -261,24 +263,22 @@ fn start_api(
     native: &ClientListener,
 ) -> Result<Option<ApiListener>, StartError> {
     let credentials = handles.credentials();
-    let Some((address, tls)) = config.node.listen_api.zip(handles.certificates.https()) else {
-        return Ok(None);
-    };
-    let listener = bind(address).map_err(|error| StartError::Listen {
-        address,
-        what: "node.listen_api, TCP",
-        cause: error.to_string(),
-    })?;
-    let second = match config.api.listen_after_migration {
-        Some(address) => bind_after_migration(handles.node().clone(), address).boxed(),
-        None => pending().boxed(),
-    };
+    let Some(tls) = config.node.listen_api.and(handles.certificates.https()) else { return Ok(None) };
+    let mut ports = Vec::new();
+    for listener in &handles.node().listeners.all {
+        let address = listener.address;
+        let failed =
+            |error: std::io::Error| StartError::Listen { address, what: listener.origin, cause: error.to_string() };
+        let bound = match listener.is_after_migration {
+            true => bind_after_migration(handles.node().clone(), address).boxed(),
+            false => ready(bind(address).map_err(failed)?).boxed(),
+        };
+        ports.push((bound, listener.plaintext));
+    }
     Ok(Some(ApiListener::start(
-        listener,
-        second,
+        ports,
         tls,
         ClientRules {
-            plaintext: config.node.api_plaintext || config.api.insecure_allow_plaintext,
             cluster: credentials.identity().cluster.clone(),
             certificates: Some(handles.node().clients.clone()),
             native: Some(native.tcp_entrance()),

@@ -1,13 +1,12 @@
-//! Takes over etcd's port after a migration (`api.listen_after_migration`).
+//! Takes over etcd's port after a migration (`api.listeners_after_migration`, `api.listen_after_migration`).
 
+use crate::service::listeners::bind;
 use crate::service::local_node::LocalNode;
-use rustix::io::Errno;
-use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use storage::internal::{CutOver, CutOverStage, MigrationPhase};
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
 /// How often the state is checked during a migration.
@@ -16,9 +15,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const QUICK_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long the port is kept for a cut-over that does not open the cluster.
 const RESERVED_TIME_MAX: Duration = Duration::from_secs(3);
-
-/// All clients of etcd connect at once. One that does not fit the backlog tries again after a second.
-const BACKLOG: u32 = 4096;
 
 /// Returns a listener once a migration has finished and the address is free. Holding the address
 /// earlier could keep etcd from restarting while it is still in use.
@@ -36,13 +32,14 @@ pub(super) async fn bind_after_migration(node: Arc<LocalNode>, address: SocketAd
         let may_reserve = stage == CutOverStage::Sealed && attempt != reserved_attempt;
         if restrictions.phase() == Some(MigrationPhase::Finished) {
             let bound = if let Some((listener, _)) = reserved.take() { Ok(listener) } else { bind(address) };
+            node.listeners.record_attempt(address, bound.as_ref().map(drop).map_err(ToString::to_string));
             match bound {
                 Ok(listener) => {
                     tracing::info!(%address, "the migration has finished, so this node also serves etcd's address");
                     return listener;
                 }
                 Err(error) if reported.replace(error.kind()) != Some(error.kind()) => {
-                    tracing::warn!(%address, %error, "cannot bind api.listen_after_migration yet; stop etcd if it is still running");
+                    tracing::warn!(%address, %error, "cannot take over etcd's address yet; stop etcd if it is still running");
                 }
                 Err(_) => {}
             }
@@ -56,22 +53,4 @@ pub(super) async fn bind_after_migration(node: Arc<LocalNode>, address: SocketAd
             stage == CutOverStage::Begun || may_reserve || reserved.is_some() || restrictions.holds_leases();
         sleep(if is_urgent { QUICK_POLL_INTERVAL } else { POLL_INTERVAL }).await;
     }
-}
-
-/// Binds an address of the HTTPS port. As on the other ports, `[::]` falls back to IPv4 on a machine
-/// without IPv6.
-pub(super) fn bind(address: SocketAddr) -> io::Result<TcpListener> {
-    match listen(address) {
-        Err(error) if address.ip().is_unspecified() && Errno::from_io_error(&error) == Some(Errno::AFNOSUPPORT) => {
-            listen((Ipv4Addr::UNSPECIFIED, address.port()).into())
-        }
-        bound => bound,
-    }
-}
-
-fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    socket.listen(BACKLOG)
 }

@@ -1,6 +1,7 @@
 //! The handles through which the gate and the maintenance tasks reach the running node.
 
 use super::draining::Draining;
+use super::listeners::Listeners;
 use super::records::RequestTimes;
 use super::settings::LiveSettings;
 use super::sharing::load::LoadMeter;
@@ -54,6 +55,7 @@ pub(crate) struct LocalNode {
     /// Requests that wait for an entry.
     pub(crate) applied: Arc<AppliedEntries>,
     pub(crate) members: Arc<Members>,
+    pub(crate) listeners: Listeners,
     /// Whether this node has been removed from the cluster.
     pub(crate) removal: Arc<Removal>,
     /// Whether the node is shutting down.

@@ -7,6 +7,7 @@ pub(crate) mod gate;
 pub(crate) mod health;
 pub(crate) mod host;
 pub(crate) mod leader_wait;
+pub(crate) mod listeners;
 pub(crate) mod local_node;
 pub(crate) mod long_reads;
 pub(crate) mod passwords;

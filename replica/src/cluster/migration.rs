@@ -19,11 +19,12 @@ pub fn source(restrictions: &Restrictions) -> Option<Source> {
     Source::decode(restrictions.notes.get(notes::SOURCE.as_bytes())?.clone()).ok()
 }
 
-/// Returns the client URLs that a member has taken over from etcd.
+/// Returns the client URLs that a member has taken over from etcd. They belong to its address and not to its ID,
+/// so they outlast a restore or a replacement on the same machine, but a copy elsewhere does not advertise them.
 #[must_use]
 pub fn inherited_urls(source: &Source, member: &Member) -> Option<Vec<String>> {
     let mut successors = source.members.iter().filter_map(|it| it.successor.as_ref());
-    let found = successors.find(|it| it.id == member.id && it.client_address == member.client_address)?;
+    let found = successors.find(|it| it.client_address == member.client_address)?;
     Some(found.client_urls.clone())
 }
 

@@ -3,13 +3,14 @@
 use super::EtcdApi;
 use super::call::{is_error, reply};
 use super::errors::{learner_not_ready, member_not_found, not_a_learner, not_enough_started_members, status_of};
+use crate::config::listeners::{Listener, Plaintext};
 use etcd_api::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
 };
-use protocol::internal::control::Source;
 use replica::internal::migration::{inherited_urls, source};
 use replica::internal::requests::ReadLevel;
+use std::net::IpAddr;
 use storage::internal::MigrationPhase;
 use tonic::Status;
 use transport::proto::client as wire;
@@ -58,27 +59,38 @@ impl EtcdApi {
 
     pub(super) fn members(&self) -> Vec<Member> {
         let restrictions = self.ticket.state().reader().restrictions();
-        let taken_over = self.port_after_migration.filter(|_| restrictions.phase() == Some(MigrationPhase::Finished));
-        let source = taken_over.and_then(|_| source(&restrictions)).unwrap_or_default();
-        let view = self.ticket.members().view();
-        view.members.values().map(|member| self.member(member, taken_over.or(self.api_port), &source)).collect()
-    }
-
-    /// Converts a member to etcd's form. This API usually listens on the client address, but over
-    /// TCP. If this node uses a different port, the other members are assumed to use that port too.
-    /// A member that has taken over from etcd keeps etcd's URLs, which etcd's certificate covers.
-    fn member(&self, member: &wire::Member, port: Option<u16>, source: &Source) -> Member {
-        let scheme = if self.is_plaintext { "http" } else { "https" };
-        let client_url = match port.zip(member.client_address.rsplit_once(':')) {
-            Some((port, (host, _))) => format!("{scheme}://{host}:{port}"),
-            None => format!("{scheme}://{}", member.client_address),
-        };
-        Member {
+        let listeners = &self.diagnostics.local_node.listeners;
+        let is_migrated = restrictions.phase() == Some(MigrationPhase::Finished);
+        // A node with no further listener cannot have taken over, and the other members are assumed to be like it.
+        let source =
+            (is_migrated && listeners.all.len() > 1).then(|| source(&restrictions)).flatten().unwrap_or_default();
+        let convert = |member: &wire::Member| Member {
             id: member.id,
             name: member.name.clone(),
             peer_ur_ls: vec![format!("https://{}", member.peer_address)],
-            client_ur_ls: inherited_urls(source, member).unwrap_or_else(|| vec![client_url]),
+            // etcd's certificate may cover only the URLs that etcd had.
+            client_ur_ls: (listeners.urls_of(member.id).or_else(|| inherited_urls(&source, member)))
+                .unwrap_or_else(|| vec![self.default_url(member, &listeners.all, is_migrated)]),
             is_learner: member.kind == "learner",
+        };
+        self.ticket.members().view().members.values().map(convert).collect()
+    }
+
+    /// This API usually listens on the client address, but over TCP. If this node uses a different port, the other
+    /// members are assumed to use that port too.
+    fn default_url(&self, member: &wire::Member, listeners: &[Listener], is_migrated: bool) -> String {
+        let (host, native_port) = member.client_address.rsplit_once(':').unwrap_or((&member.client_address, ""));
+        let is_local =
+            host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        let is_taken_over =
+            |it: &&Listener| is_migrated && it.is_after_migration && (is_local || !it.address.ip().is_loopback());
+        let listener = listeners.iter().find(is_taken_over).unwrap_or(&listeners[0]);
+        let scheme = if self.is_plaintext && listener.plaintext != Plaintext::Refused { "http" } else { "https" };
+        match listener.address.port() {
+            port if port == self.native_port && !listener.is_after_migration => {
+                format!("{scheme}://{host}:{native_port}")
+            }
+            port => format!("{scheme}://{host}:{port}"),
         }
     }
 

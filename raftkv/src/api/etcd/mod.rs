@@ -71,10 +71,8 @@ pub(crate) struct EtcdService {
     gate: Arc<Gate>,
     cluster_id: u64,
     member_id: u64,
-    /// The port of this API, if it differs from the port for native clients.
-    api_port: Option<u16>,
-    /// The port that this node takes over from etcd.
-    port_after_migration: Option<u16>,
+    /// The port for native clients.
+    native_port: u16,
     downloads: Arc<Downloads>,
     diagnostics: Arc<Diagnostics>,
     metrics: Option<Arc<GrpcMetrics>>,
@@ -125,8 +123,7 @@ impl EtcdService {
             // Zero would mean that there is no cluster.
             cluster_id: xxh3_64(config.cluster.id.as_bytes()).max(1),
             member_id: node.id,
-            api_port: node.listen_api.map(|api| api.port()).filter(|port| *port != config.listen_client().port()),
-            port_after_migration: api.listen_after_migration.map(|address| address.port()),
+            native_port: config.listen_client().port(),
             downloads: tasks.downloads.clone(),
             diagnostics: tasks.diagnostics.clone(),
             metrics: grpc,

@@ -32,6 +32,8 @@ pub(crate) struct Connection {
     pub(super) has_unnamed_certificate: bool,
     /// Whether the client's name is only the common name of its certificate.
     pub(super) has_common_name: bool,
+    /// Whether the client has no TLS on a listener that is meant for the programs on this machine.
+    pub(super) is_local_only: bool,
     login: Mutex<Option<Login>>,
     /// The source of the last user that a token has named on this connection.
     other_source: Mutex<Option<Arc<Source>>>,
@@ -48,8 +50,17 @@ impl Connection {
     pub(super) fn new(name: Option<Arc<str>>, address: SocketAddr, is_plaintext: bool) -> Connection {
         let source = Arc::new(Source::new(name, Some(address)));
         let link = ClientLink { source, is_plaintext };
-        let (excess, revoked, has_unnamed_certificate, has_common_name, login, other_source) = Default::default();
-        Connection { link, address, excess, revoked, has_unnamed_certificate, has_common_name, login, other_source }
+        Connection {
+            link,
+            address,
+            excess: None,
+            revoked: None,
+            has_unnamed_certificate: false,
+            has_common_name: false,
+            is_local_only: false,
+            login: Mutex::default(),
+            other_source: Mutex::default(),
+        }
     }
 
     /// Returns the source of the requests of this principal. A connection counts for each of its users.
@@ -193,7 +204,7 @@ impl HttpApi {
 
     fn check_connection(&self, connection: &Connection, head: &Parts) -> Result<(), Refusal> {
         let is_plaintext = connection.link.is_plaintext;
-        let is_host_refused = is_plaintext && !self.settings.insecure_allow_plaintext && may_be_rebound(head);
+        let is_host_refused = connection.is_local_only && may_be_rebound(head);
         if is_host_refused || !is_same_origin(head, is_plaintext) {
             let why = "cross-origin requests are not allowed; without TLS, the host must be localhost or 127.0.0.1";
             return Err(Refusal::Forbidden(why));

@@ -4,6 +4,7 @@ use super::RunningNode;
 use super::report::Section;
 use anyhow::anyhow;
 use raftkv::Configuration;
+use raftkv::internal::listeners::{api_listeners, overlap};
 use rustix::io::Errno;
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -28,13 +29,14 @@ struct Socket {
 }
 
 pub(super) fn check(config: &Configuration, running: Option<RunningNode>, section: &mut Section<'_>) {
-    let ports = [
+    let (later, at_start): (Vec<_>, Vec<_>) = api_listeners(config).into_iter().partition(|it| it.is_after_migration);
+    let mut ports = vec![
         ("node.listen_client, UDP", Protocol::Udp, Some(config.listen_client())),
         ("node.listen_peer, UDP", Protocol::Udp, Some(config.listen_peer())),
         ("node.listen_http, TCP", Protocol::Tcp, config.node.listen_http),
-        ("node.listen_api, TCP", Protocol::Tcp, config.node.listen_api),
     ];
-    for (position, (key, protocol, address)) in ports.into_iter().enumerate() {
+    ports.extend(at_start.iter().map(|listener| (listener.origin, Protocol::Tcp, Some(listener.address))));
+    for (position, &(key, protocol, address)) in ports.iter().enumerate() {
         let Some(address) = address else { continue };
         let mut earlier = ports[..position].iter();
         if let Some((other, ..)) = earlier.find(|it| it.1 == protocol && it.2.is_some_and(|it| overlap(it, address))) {
@@ -49,6 +51,13 @@ pub(super) fn check(config: &Configuration, running: Option<RunningNode>, sectio
             {
                 section.ok(format!("{address} ({key}) is held by the running node"));
             }
+            Err(error) => section.error(anyhow!("cannot listen on {address} ({key}): {error}; {}", advice(&error))),
+        }
+    }
+    for (address, key) in later.iter().map(|listener| (listener.address, listener.origin)) {
+        // Listening here, even for a moment, could keep etcd from starting.
+        match bind(Protocol::Tcp, (address.ip(), 0).into()) {
+            Ok(()) => section.ok(format!("{address} ({key}) is an address of this machine")),
             Err(error) => section.error(anyhow!("cannot listen on {address} ({key}): {error}; {}", advice(&error))),
         }
     }
@@ -80,14 +89,6 @@ fn bind(protocol: Protocol, address: SocketAddr) -> io::Result<()> {
         }
         bound => bound,
     }
-}
-
-/// Whether two sockets of the same protocol cannot have these addresses at the same time.
-fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
-    let covers =
-        |wide: IpAddr, narrow: IpAddr| wide == narrow || wide.is_unspecified() && (wide.is_ipv6() || narrow.is_ipv4());
-    let (one_ip, other_ip) = (one.ip().to_canonical(), other.ip().to_canonical());
-    one.port() == other.port() && one.port() != 0 && (covers(one_ip, other_ip) || covers(other_ip, one_ip))
 }
 
 /// Whether all sockets that are in the way of `address` belong to the node. The configuration may
@@ -136,20 +137,6 @@ fn parse_socket(row: &str, protocol: Protocol) -> Option<Socket> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_wildcard_overlaps_the_addresses_that_it_listens_on() {
-        for (one, other, expected) in [
-            ("[::]:1", "127.0.0.1:1", true),
-            ("127.0.0.1:1", "0.0.0.0:1", true),
-            ("[::ffff:127.0.0.1]:1", "127.0.0.1:1", true),
-            ("0.0.0.0:1", "[::1]:1", false),
-            ("127.0.0.1:1", "127.0.0.2:1", false),
-            ("[::]:1", "[::]:2", false),
-        ] {
-            assert_eq!(overlap(one.parse().unwrap(), other.parse().unwrap()), expected, "{one} {other}");
-        }
-    }
 
     #[test]
     fn a_node_whose_files_are_hidden_is_recognized_by_its_user() {

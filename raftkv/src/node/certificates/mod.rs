@@ -106,7 +106,6 @@ impl Certificates {
     }
 
     /// Returns the SHA-256 of the DER of each revocation list that is in effect.
-    #[expect(dead_code, reason = "the preflight of a migration compares the digests with those of etcd's lists")]
     pub(crate) fn revocation_list_digests(&self) -> Vec<Sha256Digest> {
         self.revocation_file.as_ref().map(RevocationFile::digests).unwrap_or_default()
     }

@@ -130,6 +130,8 @@ impl Health {
             damage: found.damage(),
             read_error: found.read_error.map(|(_, error)| error),
             unusable_file: found.unusable_file,
+            unserved_listeners: node.listeners.unserved(),
+            advertised_urls: node.listeners.own_urls(),
             free_inodes: found.free_inodes,
             expiring_certificate: node.clients.first_to_expire(),
         })

@@ -13,13 +13,15 @@ use crate::api::http::limits::{
     EXCESS_TIME_MAX, GRACE, HANDSHAKE_TIMEOUT, HEADER_BYTES_MAX, HEADER_TIMEOUT, STREAMS_MAX, WRITE_TIMEOUT,
 };
 use crate::api::subtasks::Subtasks;
+use crate::config::listeners::Plaintext;
 use crate::node::certificates::clients::ClientCertificates;
 use crate::service::gate::Gate;
 use crate::service::sharing::connections::Connections;
 use axum::body::Body;
 use axum::http::Request;
 use axum::response::Response;
-use futures_util::future::{BoxFuture, FutureExt, OptionFuture, pending};
+use futures_util::future::{BoxFuture, FutureExt, pending};
+use futures_util::stream::{self, BoxStream, StreamExt};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -64,8 +66,6 @@ pub(crate) struct ApiListener {
 
 /// Decides which clients are served.
 pub(crate) struct ClientRules {
-    /// Whether clients without TLS are served too.
-    pub(crate) plaintext: bool,
     pub(crate) cluster: ClusterId,
     /// `None` if no certificate is ever revoked.
     pub(crate) certificates: Option<Arc<ClientCertificates>>,
@@ -73,6 +73,16 @@ pub(crate) struct ClientRules {
     pub(crate) native: Option<Arc<TcpEntrance>>,
     /// Counts the connections of each caller.
     pub(crate) gate: Option<Arc<Gate>>,
+}
+
+/// A listener that may still have to wait for its address, and the clients that it serves without TLS.
+type PendingPort = (BoxFuture<'static, TcpListener>, Plaintext);
+
+/// A new connection.
+struct Accepted {
+    stream: TcpStream,
+    address: SocketAddr,
+    plaintext: Plaintext,
 }
 
 /// Changes when the port closes, which then waits until all receivers are dropped.
@@ -105,10 +115,9 @@ impl Default for ConnectionLimits {
 }
 
 impl ApiListener {
-    /// Serves a port that is already bound, and a second port as soon as that is bound.
+    /// Serves each port as soon as it is bound.
     pub(crate) fn start(
-        listener: TcpListener,
-        second: BoxFuture<'static, TcpListener>,
+        ports: Vec<PendingPort>,
         tls: watch::Receiver<Arc<rustls::ServerConfig>>,
         rules: ClientRules,
         handler: Handler,
@@ -123,12 +132,12 @@ impl ApiListener {
         }
         let limits = ConnectionLimits::default();
         let shared = Shared { tls, rules: Arc::new(rules), handler, limits, connections, refusals: Arc::default() };
-        ApiListener::start_with(listener, second, shared)
+        ApiListener::start_with(ports, shared)
     }
 
-    fn start_with(listener: TcpListener, second: BoxFuture<'static, TcpListener>, shared: Shared) -> ApiListener {
+    fn start_with(ports: Vec<PendingPort>, shared: Shared) -> ApiListener {
         let (stop, stopped) = oneshot::channel();
-        ApiListener { stop, task: tokio::spawn(accept(listener, second, shared, stopped)) }
+        ApiListener { stop, task: tokio::spawn(accept(ports, shared, stopped)) }
     }
 
     /// Closes the port at once, and sends GOAWAY. The future waits for the open requests.
@@ -141,32 +150,31 @@ impl ApiListener {
     }
 }
 
-async fn accept(
-    listener: TcpListener,
-    mut binding: BoxFuture<'static, TcpListener>,
-    shared: Shared,
-    mut stopped: oneshot::Receiver<()>,
-) {
-    let mut second: Option<TcpListener> = None;
+fn incoming((bound, plaintext): PendingPort) -> BoxStream<'static, io::Result<Accepted>> {
+    let accept = move |listener: TcpListener| {
+        stream::poll_fn(move |context| {
+            listener.poll_accept(context).map_ok(|(stream, address)| Accepted { stream, address, plaintext }).map(Some)
+        })
+    };
+    bound.map(accept).flatten_stream().boxed()
+}
+
+async fn accept(ports: Vec<PendingPort>, shared: Shared, mut stopped: oneshot::Receiver<()>) {
+    let mut ports = stream::select_all(ports.into_iter().map(incoming));
     let (mut connections, ending) = (JoinSet::new(), watch::Sender::new(()));
     loop {
         let accepted = tokio::select! {
             biased;
             _ = &mut stopped => break,
             Some(_) = connections.join_next() => continue,
-            bound = &mut binding, if second.is_none() => {
-                second = Some(bound);
-                continue;
-            }
-            accepted = listener.accept() => accepted,
-            Some(accepted) = OptionFuture::from(second.as_ref().map(TcpListener::accept)) => accepted,
+            Some(accepted) = ports.next() => accepted,
         };
         match accepted {
-            Ok((stream, address)) => {
+            Ok(accepted) => {
                 let ledger = &shared.connections.ledger;
-                let handshakes = ledger.open(&Holder::unidentified(address.ip()));
+                let handshakes = ledger.open(&Holder::unidentified(accepted.address.ip()));
                 if let Ok(slot) = ledger.admit(&handshakes, Resource::HttpsConnections) {
-                    connections.spawn(serve(stream, address, slot, shared.clone(), ending.subscribe()));
+                    connections.spawn(serve(accepted, slot, shared.clone(), ending.subscribe()));
                 }
             }
             Err(error) => {
@@ -175,7 +183,7 @@ async fn accept(
             }
         }
     }
-    drop((listener, second));
+    drop(ports);
     ending.send_replace(());
     // Connections that take longer are closed when `connections` is dropped.
     let _ = timeout(shared.limits.grace, ending.closed()).await;
@@ -232,6 +240,7 @@ async fn establish(
     stream: ChargedSocket,
     first: FirstBytes,
     address: SocketAddr,
+    plaintext: Plaintext,
     shared: &Shared,
 ) -> io::Result<Established> {
     let mut stream = Box::pin(TimeoutStream::new(stream));
@@ -256,16 +265,17 @@ async fn establish(
         client.revoked = (&mut revoked).now_or_never();
         let revoked = if client.revoked.is_some() { pending().boxed() } else { revoked };
         Ok(Established { stream: Box::new(stream), is_http2, client, revoked })
-    } else if shared.rules.plaintext {
+    } else if plaintext != Plaintext::Refused {
         let is_http2 = first == HTTP2_PREFACE;
         stream.as_mut().set_read_timeout_pinned(read_timeout(is_http2));
-        let client = Connection::new(None, address, true);
+        let mut client = Connection::new(None, address, true);
+        client.is_local_only = plaintext == Plaintext::Local;
         Ok(Established { stream: Box::new(stream), is_http2, client, revoked: pending().boxed() })
     } else {
         // The missing TLS is the reason to log, even if the client has already disconnected.
         let _ = ask_for_tls(stream).await;
         Err(io::Error::other(
-            "the client does not use TLS; give it an https:// address, or set api.insecure_allow_plaintext",
+            "the client does not use TLS; give it an https:// address, or add an http:// listener to api.listeners",
         ))
     }
 }
@@ -285,7 +295,8 @@ async fn until<T>(deadline: Instant, work: impl Future<Output = io::Result<T>>) 
     timeout_at(deadline, work).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
 
-async fn serve(stream: TcpStream, address: SocketAddr, mut slot: Reservation, shared: Shared, ending: Ending) {
+async fn serve(accepted: Accepted, mut slot: Reservation, shared: Shared, ending: Ending) {
+    let Accepted { stream, address, plaintext } = accepted;
     let deadline = Instant::now() + shared.limits.handshake;
     let first = match until(deadline, first_bytes(&stream)).await {
         Ok(first) => first,
@@ -301,7 +312,7 @@ async fn serve(stream: TcpStream, address: SocketAddr, mut slot: Reservation, sh
     }
     let unread = UnreadResponses::default();
     let stream = ChargedSocket::new(stream, unread.clone());
-    let mut established = match until(deadline, establish(stream, first, address, &shared)).await {
+    let mut established = match until(deadline, establish(stream, first, address, plaintext, &shared)).await {
         Ok(established) => established,
         Err(error) => return shared.refusals.log_handshake(address, &error),
     };
@@ -483,8 +494,7 @@ mod tests {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
             let handler = Arc::new(move |connection, request| crate::api::http::route(&router, connection, request));
-            let rules =
-                Arc::new(ClientRules { plaintext: false, cluster, certificates: None, native: None, gate: None });
+            let rules = Arc::new(ClientRules { cluster, certificates: None, native: None, gate: None });
             let shared = Shared {
                 tls,
                 rules,
@@ -495,7 +505,11 @@ mod tests {
             };
             let client =
                 Credentials::from_pem(authority.certificate_pem(), &client.certificate_pem, &client.key_pem).unwrap();
-            Port { listener: ApiListener::start_with(listener, Box::pin(pending()), shared), address, client }
+            Port {
+                listener: ApiListener::start_with(vec![(async { listener }.boxed(), Plaintext::Refused)], shared),
+                address,
+                client,
+            }
         }
 
         /// Opens a connection that negotiates this protocol.
