@@ -130,7 +130,7 @@ pub mod internal {
     pub use pki::internal::atomic_file;
     pub use pki::internal::authority_directory;
     pub use pki::internal::small_file;
-    pub use pki::internal::{may_sign, revocation};
+    pub use pki::internal::{may_sign, revocation, revocation_list};
     pub use pki::token;
     pub use protocol::ErrorReason;
     pub use protocol::internal::formats;

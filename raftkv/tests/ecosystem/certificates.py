@@ -1,6 +1,7 @@
 """Creates etcd's CA and its certificates in the current directory."""
 
 import ssl
+from pathlib import Path
 
 from processes import run
 
@@ -27,6 +28,19 @@ def issue(name, subject, hosts=()):
         names = ",".join(f"IP:{it}" if it[0].isdigit() else f"DNS:{it}" for it in hosts)
         options += ["-addext", f"subjectAltName={names}"]
     request(name, subject, *options)
+
+
+def revoke(name, list_name):
+    """Writes a revocation list in DER, which every version of etcd reads."""
+    # etcd refuses every client if the list has version 1, which it has without a number.
+    settings = "database=index\ncrlnumber=number\ndefault_md=sha256\n"
+    Path("ca.conf").write_text(f"[ca]\ndefault_ca=c\n[c]\n{settings}")
+    Path("number").write_text("01\n")
+    Path("index").touch()
+    authority = ["openssl", "ca", "-config", "ca.conf", "-cert", "ca.crt", "-keyfile", "ca.key"]
+    run(*authority, "-revoke", f"{name}.crt")
+    run(*authority, "-gencrl", "-crldays", "9", "-out", "list.pem")
+    run("openssl", "crl", "-in", "list.pem", "-outform", "DER", "-out", list_name)
 
 
 def create_for_etcd(hosts):

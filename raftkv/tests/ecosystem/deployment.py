@@ -14,8 +14,11 @@ PAUSE_SECONDS_MAX = 1
 
 
 class Deployment:
-    def __init__(self, hosts=machines.ADDRESSES):
-        """etcd advertises the hosts, and its certificate covers nothing else."""
+    def __init__(self, hosts=machines.ADDRESSES, configure_etcd=None):
+        """etcd advertises the hosts, and its certificate covers nothing else.
+
+        `configure_etcd` receives each machine and the flags for its etcd.
+        """
         self.hosts, self.etcdctl, self.shell = hosts, etcd.etcdctl(hosts), manual.Shell(hosts)
         self.pause_seconds = 0
         machines.prepare_host()
@@ -27,7 +30,7 @@ class Deployment:
         ]
         for machine, host in zip(self.machines, hosts):
             machine.wait_until_booted()
-            install_etcd(machine, host)
+            install_etcd(machine, host, configure_etcd or pass_flags)
         self.shell.run(manual.DEPLOYMENT.block("systemctl enable"))
         eventually(
             "etcd", lambda: run(*self.etcdctl, "endpoint", "health", "--cluster") is not None
@@ -80,9 +83,13 @@ class Deployment:
         assert self.pause_seconds <= PAUSE_SECONDS_MAX, "the pause is too long"
 
 
-def install_etcd(machine, host):
-    flags = etcd.client_flags(machine.address, host, "/etc/etcd") + etcd.peer_flags(machine.address)
+def pass_flags(machine, flags):
     machine.write("etc/default/etcd", f'DAEMON_ARGS="{" ".join(flags)}"\n')
+
+
+def install_etcd(machine, host, configure):
+    flags = etcd.client_flags(machine.address, host, "/etc/etcd") + etcd.peer_flags(machine.address)
+    configure(machine, flags)
     machine.copy(TOOLS / "etcd-3.4/etcd.service", "usr/lib/systemd/system/etcd.service")
     for name in ["ca.crt", "server.crt", "server.key"]:
         machine.copy(name, f"etc/etcd/{name}")

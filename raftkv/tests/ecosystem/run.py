@@ -23,6 +23,7 @@ import procedures
 import programs
 import runbooks
 import torture
+import variables
 from machines import remove_control_groups
 from processes import TOOLS, run
 
@@ -34,6 +35,7 @@ SUITES = {
         "kubernetes": programs.kubernetes,
         "patroni": programs.patroni,
         "access": procedures.access,
+        "variables": variables.variables,
         "recovery": procedures.recovery,
         "torture": torture.one_round,
     },

@@ -2,6 +2,7 @@
 
 use crate::connection::connect;
 use crate::connection::globals::Globals;
+use crate::etcd::migrate::{ConfigurationFile, check_addresses};
 use crate::etcd::migrate::{Given, Goal, Migrated, Plan, Preflight, abort, finish, migrate, resume};
 use crate::etcd::{Etcd, EtcdOptions, format_count};
 use crate::failure::{Code, Failure};
@@ -11,10 +12,20 @@ use clap::Args;
 use client::{Client, Range};
 use serde_json::json;
 use std::ffi::OsString;
+use std::path::PathBuf;
 
 /// The options that have no effect without a copy.
-const COPY_OPTIONS: [&str; 7] =
-    ["dry_run", "follow", "cut_over", "stop_etcd", "prefix", "history_revisions", "certificate_users"];
+const COPY_OPTIONS: [&str; 9] = [
+    "dry_run",
+    "follow",
+    "cut_over",
+    "stop_etcd",
+    "prefix",
+    "history_revisions",
+    "certificate_users",
+    "etcd_config",
+    "allow_unserved",
+];
 
 /// Move a running etcd into this cluster, with its revisions
 ///
@@ -63,6 +74,13 @@ pub(crate) struct MigrateArguments {
     /// Migrate even if this cluster would admit clients that etcd refuses
     #[arg(long)]
     allow_open: bool,
+    /// Migrate even if the nodes take over only some of the addresses on which etcd serves clients
+    #[arg(long)]
+    allow_unserved: bool,
+    /// The environment file or the YAML configuration of the first member in --from-etcd, so that the
+    /// preflight check knows the settings that are not on its command line. Can be repeated
+    #[arg(long, value_name = "FILE")]
+    etcd_config: Vec<PathBuf>,
     /// The users of etcd who have only certificates, and need no password here
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     certificate_users: Vec<String>,
@@ -98,7 +116,7 @@ pub(crate) async fn run(arguments: MigrateArguments, globals: &Globals) -> Resul
 }
 
 async fn end_cut_over(client: &Client, arguments: MigrateArguments, globals: &Globals) -> Result<(), Failure> {
-    let given = Given { endpoints: arguments.from_etcd, options: arguments.etcd };
+    let given = Given { endpoints: arguments.from_etcd.clone(), options: arguments.etcd.clone() };
     if arguments.abort {
         abort(client, given).await?;
         return print_result(
@@ -108,11 +126,14 @@ async fn end_cut_over(client: &Client, arguments: MigrateArguments, globals: &Gl
         );
     }
     let revision = finish(client, given, arguments.accept_data_loss, arguments.allow_open).await?;
-    print_result(globals, format!("this cluster is open at revision {revision}"), &json!({ "revision": revision }))
+    print_result(globals, format!("this cluster is open at revision {revision}"), &json!({ "revision": revision }))?;
+    check_addresses(client, arguments.from_etcd.as_deref(), arguments.etcd, false).await
 }
 
 async fn copy(client: &Client, arguments: MigrateArguments, globals: &Globals) -> Result<(), Failure> {
     let endpoints = arguments.from_etcd.expect("clap requires the option");
+    let etcd_files = ConfigurationFile::read_all(&arguments.etcd_config)?;
+    let has_stop_command = arguments.stop_etcd.is_some();
     let etcd =
         Etcd::unconnected(&endpoints, &arguments.etcd, globals.timeout, "raftkv-cli migrate --from-etcd ENDPOINT")?;
     let plan = Plan {
@@ -125,13 +146,19 @@ async fn copy(client: &Client, arguments: MigrateArguments, globals: &Globals) -
         history_revisions: arguments.history_revisions,
         certificate_users: arguments.certificate_users,
         allow_open: arguments.allow_open,
+        allow_unserved: arguments.allow_unserved,
+        etcd_files,
         allow_missing_passwords: arguments.allow_missing_passwords,
         options: arguments.etcd,
+    };
+    let conclude = async |migrated: Migrated| {
+        print_migrated(&migrated, globals)?;
+        check_addresses(client, Some(&endpoints), plan.options.clone(), has_stop_command).await
     };
     if !arguments.dry_run
         && let Some(migrated) = resume(client, &etcd, &plan).await?
     {
-        return print_migrated(&migrated, globals);
+        return conclude(migrated).await;
     }
     let preflight = Preflight::run(client, &etcd, &plan, arguments.dry_run).await?;
     for finding in &preflight.findings {
@@ -154,7 +181,7 @@ async fn copy(client: &Client, arguments: MigrateArguments, globals: &Globals) -
     if arguments.dry_run {
         return Ok(());
     }
-    print_migrated(&migrate(client, &etcd, &plan, preflight).await?, globals)
+    conclude(migrate(client, &etcd, &plan, preflight).await?).await
 }
 
 fn print_migrated(migrated: &Migrated, globals: &Globals) -> Result<(), Failure> {

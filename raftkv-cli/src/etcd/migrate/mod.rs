@@ -10,6 +10,7 @@
 //! | `copy`, `transfer`, `leases` | copy the keys and the leases, and follow etcd's changes |
 //! | `verify` | compares both sides |
 //! | `cut_over` | fences etcd, and opens this cluster |
+//! | `served` | checks afterwards that this cluster responds at etcd's addresses |
 //! | `recovery` | continues or ends the cut-over of an earlier process |
 //!
 //! The progress is stored in the cluster, so this program can stop at any time.
@@ -22,14 +23,16 @@ mod passwords;
 mod preflight;
 mod recovery;
 mod scope;
+mod served;
 mod source;
 mod transfer;
 mod users;
 mod verify;
 
 pub(crate) use passwords::set_during_migration;
-pub(crate) use preflight::Preflight;
+pub(crate) use preflight::{ConfigurationFile, Preflight};
 pub(crate) use recovery::{Given, abort, finish, resume};
+pub(crate) use served::check_addresses;
 
 use super::access::Access;
 use super::{Etcd, EtcdOptions, format_count};
@@ -62,6 +65,10 @@ pub(crate) struct Plan {
     pub(crate) history_revisions: Option<u64>,
     /// Whether this cluster may admit clients that etcd refuses.
     pub(crate) allow_open: bool,
+    /// Whether the nodes may leave out listeners of etcd.
+    pub(crate) allow_unserved: bool,
+    /// The settings of etcd that the operator has supplied.
+    pub(crate) etcd_files: Vec<ConfigurationFile>,
     /// Whether the cut-over may happen although some users have no verified password.
     pub(crate) allow_missing_passwords: bool,
     /// The users who need no password.

@@ -94,6 +94,6 @@ pub(super) fn peer_addresses(etcd: &Etcd, source: &Source) -> Vec<String> {
     source.members.iter().flat_map(|member| &member.peer_addresses).filter(is_suitable).cloned().collect()
 }
 
-fn is_local(host: &str) -> bool {
+pub(super) fn is_local(host: &str) -> bool {
     host == "localhost" || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }

@@ -4,6 +4,7 @@
 mod access;
 mod cut_over;
 mod history;
+mod listeners;
 mod plain_etcd;
 mod real_etcd;
 mod revisions;

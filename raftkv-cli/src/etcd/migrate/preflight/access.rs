@@ -1,6 +1,5 @@
 //! Checks that etcd's users and roles fit this cluster, and that nobody gains access.
 
-use super::clients::needs_certificate;
 use super::{Node, Preflight, names_of};
 use crate::etcd::access::{Access, Definitions};
 use crate::etcd::dial::has_common_name;
@@ -9,6 +8,7 @@ use crate::etcd::migrate::{Goal, Plan, passwords, users};
 use crate::etcd::{Etcd, format_count, format_names};
 use crate::failure::Failure;
 use client::internal::access_limits::{BYTES_MAX, NAME_BYTES_MAX, ROLE_PERMISSIONS_MAX, ROW_BYTES, USER_ROLES_MAX};
+use client::internal::admin::control::NodeSettings;
 use client::internal::migration::notes::COPIED;
 use client::{Client, Permission};
 
@@ -93,8 +93,10 @@ impl Preflight {
         nodes: &[Node],
         is_guarded: bool,
     ) -> Result<(), Failure> {
-        let is_required = needs_certificate(etcd, &plan.options).await?;
-        if is_required && let Some(names) = names_of(nodes, |it| it.allows_anonymous || it.allows_plaintext) {
+        let is_required = self.needs_certificate;
+        // `listeners.rs` checks clients without TLS for each listener, if the node reports its listeners.
+        let is_open = |it: &NodeSettings| it.allows_anonymous || it.allows_plaintext && it.listeners.is_empty();
+        if is_required && let Some(names) = names_of(nodes, is_open) {
             self.exposure(plan, &format!("etcd requires a client certificate, but clients without one can connect to {names}; remove the settings api.insecure_…"));
         }
         self.guards.bars_other_users = !plan.allow_open;

@@ -1,78 +1,125 @@
-//! Compares the command line of etcd, which it publishes at `/debug/vars`, with the settings of this
-//! cluster.
+//! Compares the settings of etcd with those of this cluster, and names those that could not be determined.
 
-use super::{Node, Preflight};
-use crate::etcd::Etcd;
+use super::configuration::{Configuration, Knowledge};
+use super::{Node, Preflight, names_of};
 use crate::etcd::migrate::Plan;
+use crate::etcd::{Etcd, format_count};
+use client::internal::{revocation_list, small_file};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 /// Flags that have no equivalent, each with its consequence.
-const UNSUPPORTED: [(&str, &str); 3] = [
+const UNSUPPORTED: [(&str, &str); 2] = [
     ("listen-metrics-urls", "scrape /metrics on the API port instead, or on node.listen_http"),
-    ("enable-v2", "programs that use the v2 API will fail, and its keys are not copied"),
     ("cipher-suites", "raftkv offers only cipher suites with ECDHE and authenticated encryption"),
 ];
-/// Flags with which etcd refuses certificates that its CA has signed.
-const RESTRICTIONS: [&str; 2] = ["client-crl-file", "client-cert-allowed-hostname"];
+const GIVE_THE_FILE: &str = "give its environment file or YAML configuration with --etcd-config";
+
+/// A response of the v2 API. It has an error code if the client lacks a permission.
+#[derive(Deserialize)]
+struct V2Response {
+    node: Option<V2Node>,
+    #[serde(rename = "errorCode")]
+    error_code: Option<u64>,
+}
 
 #[derive(Deserialize)]
-struct Variables {
-    cmdline: Vec<String>,
+struct V2Node {
+    #[serde(default)]
+    nodes: Vec<IgnoredAny>,
 }
 
 impl Preflight {
-    pub(super) async fn check_flags(&mut self, etcd: &Etcd, plan: &Plan, nodes: &[Node]) {
+    pub(super) async fn check_flags(&mut self, etcd: &Etcd, plan: &Plan, nodes: &[Node], known: &Configuration) {
+        self.report_knowledge(etcd, plan, known);
+        self.check_revocations(plan, nodes, known);
+        self.check_v2(etcd, known).await;
         let text = "alert rules for etcd find no metrics, unless you set api.etcd_metrics";
         self.warn_of_nodes(nodes, |it| it.api_port.is_some() && !it.has_etcd_metrics, text);
-        let line = etcd.target().fetch_json::<Variables>("/debug/vars", etcd.timeout()).await.map(|it| it.cmdline);
-        let line = line.filter(|line| line.len() > 1 && value(line, "config-file").is_none());
-        let retention = line.as_ref().and_then(|line| value(line, "auto-compaction-retention"));
+        let compacts = known.is_set("auto-compaction-retention");
         let text = "etcd is not known to compact its history automatically, but old revisions will expire here; if \
                     programs read them, set compact_age and compact_revisions to none with raftkv-cli settings set";
-        self.warn_of_nodes(nodes, |it| it.compacts && matches!(retention, None | Some("0")), text);
-        let Some(line) = line else {
-            return self.warning("etcd's settings are not on its command line, so they were not checked; compare them with the table in docs/migration.md");
-        };
-        let number = |flag| value(&line, flag).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
+        self.warn_of_nodes(nodes, |it| it.compacts && !compacts, text);
+        let text = "etcd compacts its history automatically; set cluster.compact_age or cluster.compact_revisions with raftkv-cli settings set";
+        self.warn_of_nodes(nodes, |it| !it.compacts && compacts, text);
+        let number = |flag| known.value(flag).and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
         let (bytes, operations) = (number("max-request-bytes"), number("max-txn-ops"));
         let text = format!("etcd has --max-request-bytes={bytes}; set node.etcd_request_bytes_max to that value");
         self.warn_of_nodes(nodes, |it| it.etcd_request_bytes_max < bytes, &text);
         let text =
             format!("etcd has --max-txn-ops={operations}; set api.etcd_transaction_operations_max to that value");
         self.warn_of_nodes(nodes, |it| u64::from(it.etcd_operations_max) < operations, &text);
-        let is_set = |flag| value(&line, flag).is_some_and(|text| !["0", "false", ""].contains(&text));
-        let text = "etcd compacts its history automatically; set cluster.compact_age or cluster.compact_revisions with raftkv-cli settings set";
-        self.warn_of_nodes(nodes, |it| !it.compacts && is_set("auto-compaction-retention"), text);
-        if value(&line, "auth-token").is_some_and(|text| text.starts_with("jwt")) {
+        if known.value("auth-token").is_some_and(|text| text.starts_with("jwt")) {
             self.warning("etcd issues JWTs, which this cluster does not accept; programs with a password log in again, but others fail");
         }
-        for (flag, consequence) in UNSUPPORTED.into_iter().filter(|(flag, _)| is_set(flag)) {
+        for (flag, consequence) in UNSUPPORTED.into_iter().filter(|(flag, _)| known.is_set(flag)) {
             self.warning(format!("etcd has --{flag}, which has no equivalent; {consequence}"));
         }
-        for flag in RESTRICTIONS.into_iter().filter(|flag| is_set(flag)) {
-            self.exposure(plan, &format!("etcd has --{flag}, but a CA in tls.api_client_ca admits all of its certificates; give the programs new certificates"));
+        if known.is_set("client-cert-allowed-hostname") {
+            self.exposure(plan, "etcd has --client-cert-allowed-hostname, but a CA in tls.api_client_ca admits all of its certificates; give the programs new certificates");
         }
     }
-}
 
-/// Returns the last value of a flag, in any of the forms that Go accepts.
-fn value<'a>(line: &'a [String], flag: &str) -> Option<&'a str> {
-    line.iter().enumerate().rev().find_map(|(position, word)| {
-        match word.strip_prefix('-')?.trim_start_matches('-').strip_prefix(flag)? {
-            "" => Some(line.get(position + 1).filter(|next| !next.starts_with('-')).map_or("true", String::as_str)),
-            rest => rest.strip_prefix('='),
+    fn report_knowledge(&mut self, etcd: &Etcd, plan: &Plan, known: &Configuration) {
+        let reason = match known.knowledge {
+            Knowledge::Complete => {
+                let member = etcd.target().authority();
+                return self.ok(format!(
+                    "the settings of etcd's member at {member} are known; the others are assumed to be alike"
+                ));
+            }
+            Knowledge::CommandLine => "etcd may have variables in addition to its command line",
+            Knowledge::Partial if plan.etcd_files.is_empty() => "etcd has settings outside its command line",
+            Knowledge::Partial => {
+                "etcd has settings that are neither on its command line nor in the files of --etcd-config"
+            }
+            Knowledge::Nothing => "etcd does not show its command line",
+        };
+        let subjects = [
+            ("a certificate revocation list", self.needs_certificate && !known.is_set("client-crl-file")),
+            ("further listeners", known.listen_urls().is_none()),
+            ("other limits on requests", known.value("max-request-bytes").and(known.value("max-txn-ops")).is_none()),
+            ("other settings that need attention", true),
+        ];
+        let unknown: Vec<&str> = subjects.into_iter().filter(|(_, is_unknown)| *is_unknown).map(|it| it.0).collect();
+        let text = format!("{reason}, so it is unknown whether it has {}; {GIVE_THE_FILE}", unknown.join(", or "));
+        if known.knowledge == Knowledge::Partial && subjects[0].1 {
+            self.exposure(plan, &text)
+        } else {
+            self.warning(text)
         }
-    })
-}
+    }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    fn check_revocations(&mut self, plan: &Plan, nodes: &[Node], known: &Configuration) {
+        let flag = "client-crl-file";
+        if !known.is_set(flag) {
+            return;
+        }
+        let file = known.local_path(flag).and_then(|path| small_file::read(&path).ok());
+        let digests = file.and_then(|bytes| revocation_list::digests_of(&bytes).ok());
+        let lacks_list = |lists: &[bytes::Bytes]| match &digests {
+            Some(digests) => digests.iter().any(|digest| lists.iter().all(|list| list[..] != digest[..])),
+            None => lists.is_empty(),
+        };
+        if let Some(names) = names_of(nodes, |it| lacks_list(&it.revocation_lists)) {
+            self.exposure(plan, &format!("etcd has --{flag}, but that list is not in effect on {names}, so revoked certificates would work again; set tls.crl to a copy of the file"));
+        } else if digests.is_some() {
+            self.ok("every node has etcd's certificate revocation list");
+        } else {
+            self.warning(format!("etcd has --{flag}, which this command cannot read; check that tls.crl is a copy of that file on every node"));
+        }
+    }
 
-    #[test]
-    fn flags_are_found_in_every_form() {
-        let line = "etcd -a 1 --b=2 --b-c=3 --d --a=4 -e".split(' ').map(str::to_owned).collect::<Vec<_>>();
-        let values = ["a", "b", "b-c", "d", "e", "f"].map(|flag| value(&line, flag));
-        assert_eq!(values, [Some("4"), Some("2"), Some("3"), Some("true"), Some("true"), None]);
+    async fn check_v2(&mut self, etcd: &Etcd, known: &Configuration) {
+        let response = etcd.target().fetch_json::<V2Response>("/v2/keys/", etcd.timeout()).await;
+        let keys = match response {
+            Some(V2Response { node: Some(root), .. }) => {
+                format!("its keys ({} at the top level)", format_count(root.nodes.len() as u64, "name"))
+            }
+            Some(V2Response { error_code: Some(_), .. }) => "its keys".to_owned(),
+            _ if known.is_set("enable-v2") => "its keys".to_owned(),
+            _ => return,
+        };
+        self.warning(format!("etcd has --enable-v2, which has no equivalent; programs that use the v2 API will fail, and {keys} are not copied"));
     }
 }

@@ -2,10 +2,14 @@
 
 mod access;
 mod clients;
+mod configuration;
 mod data;
 mod flags;
+mod listeners;
 mod urls;
 mod versions;
+
+pub(crate) use configuration::ConfigurationFile;
 
 use super::destination::Notes;
 use super::scope::Scope;
@@ -19,6 +23,7 @@ use crate::output::printable;
 use client::internal::admin::control::{Attempt, NodeSettings, Phase, Source, Stage};
 use client::internal::migration::fence::{FENCE_OF_FORMAT_6, is_fence};
 use client::{Client, Error, Member, Range, Scan};
+use configuration::Configuration;
 use etcd_api::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType};
 use serde::Serialize;
 
@@ -36,6 +41,9 @@ pub(crate) struct Preflight {
     pub(super) revision: u64,
     /// Whether a member runs a version before 3.6, in which the fence has side effects.
     has_fragile_fence: bool,
+    /// Whether any listener of etcd uses TLS, and whether it then requires a client certificate.
+    has_tls: bool,
+    needs_certificate: bool,
 }
 
 /// One line of the report.
@@ -70,6 +78,8 @@ impl Preflight {
             guards: Guards::default(),
             revision: 0,
             has_fragile_fence: false,
+            has_tls: false,
+            needs_certificate: false,
         };
         let nodes = report.check_members(client).await?;
         if report.errors() > 0 {
@@ -99,9 +109,12 @@ impl Preflight {
             report.check_data(etcd, &plan.range, &nodes).await?;
         }
         report.check_history(etcd, database_bytes, &nodes, is_new).await?;
+        let mut known = Configuration::discover(etcd, &plan.etcd_files).await;
+        report.probe_tls(etcd, plan, &mut known).await?;
         report.check_access(client, etcd, plan, &nodes, &notes).await?;
         report.check_clients(etcd, plan, &nodes).await;
-        report.check_flags(etcd, plan, &nodes).await;
+        report.check_listeners(etcd, plan, &nodes, &known).await;
+        report.check_flags(etcd, plan, &nodes, &known).await;
         Ok(report)
     }
 
@@ -132,6 +145,15 @@ impl Preflight {
             self.warning(text)
         } else {
             self.error(format!("{text}, or accept this with --allow-open"))
+        }
+    }
+
+    /// Reports that programs may lose their way to the data.
+    fn lock_out(&mut self, plan: &Plan, text: &str) {
+        if plan.allow_unserved {
+            self.warning(text)
+        } else {
+            self.error(format!("{text}, or accept this with --allow-unserved"))
         }
     }
 

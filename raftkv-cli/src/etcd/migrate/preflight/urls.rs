@@ -77,9 +77,12 @@ impl Preflight {
     }
 }
 
-/// Returns the node as the successor of a member that has a client URL on the port that it takes over.
+/// Returns the node as the successor of a member that has a client URL on a port that it takes over.
 fn succeed(member: &SourceMember, node: &Node) -> Option<Successor> {
-    let has_port = |url: &&String| address_of(url).map(|(_, port)| port.into()) == node.settings.port_after_migration;
+    let later = node.settings.listeners.iter().filter(|listener| listener.is_after_migration);
+    let ports = later.filter_map(|it| it.address.rsplit_once(':')?.1.parse().ok());
+    let ports: Vec<u32> = ports.chain(node.settings.port_after_migration).collect();
+    let has_port = |url: &&String| address_of(url).is_some_and(|(_, port)| ports.contains(&port.into()));
     let client_urls: Vec<String> = member.client_urls.iter().filter(has_port).cloned().collect();
     let client_address = node.member.client_address.clone();
     (!client_urls.is_empty()).then_some(Successor { id: node.member.id, client_address, client_urls })

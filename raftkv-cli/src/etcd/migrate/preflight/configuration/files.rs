@@ -1,0 +1,244 @@
+//! Reads the files of `--etcd-config`: variables as systemd, a shell or Docker reads them, or etcd's YAML.
+
+use super::{Values, flag_of, parse_flags};
+use crate::failure::Failure;
+use crate::process::source::encoding_of;
+use encoding_rs::UTF_8;
+use saphyr_parser::{Event, Parser};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// A file of etcd has at least one of these settings.
+const USUAL_SETTINGS: [&str; 5] = ["name", "data-dir", "listen-client-urls", "cert-file", "client-crl-file"];
+/// The variables from which packages take further flags for etcd's command line.
+const FLAG_VARIABLES: [&str; 3] = ["DAEMON_ARGS", "ETCD_OPTS", "ETCD_ARGS"];
+/// etcd's own settings are nested two levels deep.
+const DEPTH_MAX: usize = 16;
+
+/// One source of etcd's settings.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ConfigurationFile {
+    Variables(Values),
+    Yaml(Values),
+}
+
+impl ConfigurationFile {
+    /// Reads the files that the operator has given.
+    pub(crate) fn read_all(paths: &[impl AsRef<Path>]) -> Result<Vec<ConfigurationFile>, Failure> {
+        let files = paths.iter().map(|path| ConfigurationFile::read(path.as_ref())).collect::<Result<Vec<_>, _>>()?;
+        if let [ConfigurationFile::Variables(values)] = &files[..]
+            && let Some(other) = values.get("EnvironmentFile")
+        {
+            let cause = format!("{} takes further variables from {other}", paths[0].as_ref().display());
+            return Err(Failure::usage(cause).with_next("give that file too, with another --etcd-config"));
+        }
+        Ok(files)
+    }
+
+    pub(super) fn read(path: &Path) -> Result<ConfigurationFile, Failure> {
+        let bytes = client::internal::small_file::read(path).map_err(|cause| Failure::named_file(path, &cause))?;
+        ConfigurationFile::parse(&bytes).map_err(|cause| {
+            Failure::usage(format!("{} is not a configuration of etcd: {cause}", path.display()))
+                .with_next("give the file with etcd's ETCD_ variables, or the YAML file of its --config-file")
+        })
+    }
+
+    fn parse(bytes: &[u8]) -> Result<ConfigurationFile, String> {
+        let (encoding, mark_bytes) = encoding_of(bytes, None).unwrap_or((UTF_8, 0));
+        let text =
+            encoding.decode_without_bom_handling(&bytes[mark_bytes..]).0.replace("\r\n", "\n").replace('\r', "\n");
+        let variables = parse_variables(&text)?;
+        if !variables.is_empty() {
+            return Ok(ConfigurationFile::Variables(variables));
+        }
+        let values = parse_yaml(&text)?;
+        match USUAL_SETTINGS.iter().any(|name| values.contains_key(*name)) {
+            true => Ok(ConfigurationFile::Yaml(values)),
+            false => Err("it has neither a variable such as ETCD_NAME nor a key such as listen-client-urls".to_owned()),
+        }
+    }
+}
+
+/// Skips the lines that do not concern etcd, because the file may be a whole unit or a script.
+fn parse_variables(text: &str) -> Result<Values, String> {
+    let mut values = Values::new();
+    let mut lines = text.lines().map(str::trim).zip(1..);
+    while let Some((line, number)) = lines.next() {
+        let Some((name, start)) = line.strip_prefix("export ").unwrap_or(line).split_once('=') else { continue };
+        let name = name.trim();
+        let is_variable = name.starts_with("ETCD_") && !name.contains([' ', ':']) || FLAG_VARIABLES.contains(&name);
+        if !is_variable && !["Environment", "EnvironmentFile"].contains(&name) {
+            continue;
+        }
+        let unclosed = || format!("line {number} has a quote that is not closed");
+        let mut value = start.to_owned();
+        // A value continues after a backslash, and up to its closing quote.
+        if let Some(quote) = start.trim_start().chars().next().filter(|it| ['"', '\''].contains(it))
+            && start.matches(quote).count() == 1
+        {
+            loop {
+                let (next, _) = lines.next().ok_or_else(unclosed)?;
+                value.extend(["\n", next]);
+                if next.contains(quote) {
+                    break;
+                }
+            }
+        }
+        while value.ends_with('\\')
+            && let Some((next, _)) = lines.next()
+        {
+            value.extend(["\n", next]);
+        }
+        let words = shell_words::split(&value).map_err(|_| unclosed())?;
+        match name {
+            "EnvironmentFile" => drop(values.insert(name.to_owned(), words.join(" "))),
+            "Environment" => {
+                words
+                    .iter()
+                    .filter_map(|it| it.split_once('='))
+                    .for_each(|(name, text)| assign(&mut values, name, text));
+            }
+            _ => assign(&mut values, name, &words.join(" ")),
+        }
+    }
+    Ok(values)
+}
+
+fn assign(values: &mut Values, variable: &str, text: &str) {
+    if FLAG_VARIABLES.contains(&variable) {
+        values.extend(parse_flags(&text.split_whitespace().map(str::to_owned).collect::<Vec<_>>()));
+    } else if let Some(flag) = flag_of(variable) {
+        values.insert(flag, text.to_owned());
+    }
+}
+
+/// A mapping or a sequence whose end has not been read yet.
+enum Open {
+    /// With the key whose value comes next.
+    Mapping(Option<String>),
+    Sequence,
+}
+
+/// Joins the elements of a list with commas, as on the command line.
+fn parse_yaml(text: &str) -> Result<Values, String> {
+    let mut values = Values::new();
+    let mut open: Vec<Open> = Vec::new();
+    let mut anchors: BTreeMap<usize, String> = BTreeMap::new();
+    let mut total_bytes = 0;
+    for parsed in Parser::new_from_str(text) {
+        let (event, span) = parsed.map_err(|error| error.to_string())?;
+        let line = span.start.line();
+        let scalar = match event {
+            Event::Scalar(text, _, anchor, _) => anchors.entry(anchor).insert_entry(text.into_owned()).get().clone(),
+            Event::Alias(anchor) => {
+                anchors.get(&anchor).cloned().ok_or(format!("line {line} refers to a whole section"))?
+            }
+            Event::MappingStart(..) | Event::SequenceStart(..) if open.len() == DEPTH_MAX => {
+                return Err(format!("line {line} is nested more than {DEPTH_MAX} levels deep"));
+            }
+            Event::MappingStart(..) => {
+                open.push(Open::Mapping(None));
+                continue;
+            }
+            Event::SequenceStart(..) => {
+                open.push(Open::Sequence);
+                continue;
+            }
+            Event::MappingEnd | Event::SequenceEnd => {
+                open.pop();
+                if let Some(Open::Mapping(key)) = open.last_mut() {
+                    *key = None;
+                }
+                continue;
+            }
+            Event::Nothing | Event::StreamStart | Event::StreamEnd | Event::DocumentStart(_) | Event::DocumentEnd => {
+                continue;
+            }
+        };
+        total_bytes += scalar.len();
+        if total_bytes > DEPTH_MAX * text.len() {
+            return Err(format!("the aliases up to line {line} expand to far more than the file itself"));
+        }
+        if let Some(Open::Mapping(key @ None)) = open.last_mut() {
+            *key = Some(scalar.to_ascii_lowercase());
+            continue;
+        }
+        let path: Vec<&str> =
+            open.iter().filter_map(|it| if let Open::Mapping(key) = it { key.as_deref() } else { None }).collect();
+        if let Some(flag) = flag_at(&path).filter(|_| !["", "~", "null"].contains(&&scalar[..])) {
+            values.entry(flag).and_modify(|all| all.extend([",", &scalar])).or_insert(scalar);
+        }
+        if let Some(Open::Mapping(key)) = open.last_mut() {
+            *key = None;
+        }
+    }
+    Ok(values)
+}
+
+/// Returns the flag that corresponds to a key of the YAML file.
+fn flag_at(path: &[&str]) -> Option<String> {
+    let flag = match path {
+        // etcd also fills the Go fields that have no documented key, which is the only way to name a list here.
+        ["clienttlsinfo", "crlfile"] | ["client-transport-security", "crl-file"] => "client-crl-file",
+        ["client-transport-security", "allowed-hostname" | "allowed-cn"] => "client-cert-allowed-hostname",
+        ["client-transport-security", key] | [key] => key,
+        _ => return None,
+    };
+    Some(flag.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const URLS: &str = "https://10.0.0.1:2379,http://127.0.0.1:2379";
+
+    /// Returns the two settings, from each form in which people save the text.
+    fn settings(text: &str) -> [Option<String>; 2] {
+        let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+        let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let file = ConfigurationFile::parse(text.as_bytes()).unwrap();
+        for saved in [windows.as_bytes(), &utf16, text.replace('\n', "\r").as_bytes(), text.trim_end().as_bytes()] {
+            assert_eq!(ConfigurationFile::parse(saved).unwrap(), file, "{saved:?}");
+        }
+        let (ConfigurationFile::Variables(values) | ConfigurationFile::Yaml(values)) = file;
+        ["listen-client-urls", "client-crl-file"].map(|flag| values.get(flag).cloned())
+    }
+
+    #[test]
+    fn the_files_of_installers_give_the_same_settings() {
+        for text in [
+            format!("# etcd's settings\nETCD_LISTEN_CLIENT_URLS={URLS}\n\nETCD_CLIENT_CRL_FILE=/a.crl # revoked\n"),
+            format!(
+                "#!/bin/sh\nexport ETCD_LISTEN_CLIENT_URLS=\"{URLS}\"\n ETCD_CLIENT_CRL_FILE = '/a.crl'\nexec etcd\n"
+            ),
+            format!("[Service]\nEnvironment=\"ETCD_LISTEN_CLIENT_URLS={URLS}\" \\\n  ETCD_CLIENT_CRL_FILE=/a.crl\n"),
+            format!("DAEMON_ARGS=\"--listen-client-urls {URLS} \\\n  --client-crl-file=/a.crl\"\n"),
+            format!("# a comment\nlisten-client-urls: {URLS}\nClientTLSInfo:\n  CRLFile: /a.crl\n"),
+            format!("x: &a /a.crl\nlisten-client-urls: [{}]\nclient-crl-file: *a\n", URLS.replace(',', ", ")),
+            format!(
+                "{{\"peer\": {{\"a\": [1]}}, \"listen-client-urls\": \"{URLS}\", \"client-crl-file\": \"/a.crl\"}}\n"
+            ),
+        ] {
+            assert_eq!(settings(&text), [Some(URLS.to_owned()), Some("/a.crl".to_owned())], "{text}");
+        }
+        assert_eq!(settings("ETCD_NAME=a\n#ETCD_CLIENT_CRL_FILE=/a.crl\n"), [None, None]);
+        assert_eq!(settings("name: a\nclient-crl-file:\npeer-transport-security:\n  crl-file: b\n"), [None, None]);
+    }
+
+    #[test]
+    fn a_file_that_says_nothing_about_etcd_is_refused() {
+        for (text, cause) in [
+            ("", "neither a variable"),
+            ("# ETCD_NAME=a\nPATH=/bin\n", "neither a variable"),
+            ("scope: batman\netcd3:\n  name: a\n", "neither a variable"),
+            ("ETCD_NAME=\"a\nETCD_DATA_DIR=b\n", "line 1 has a quote"),
+            ("name: [a\n", "line 2"),
+            ("a: &a {b: c}\nname: *a\n", "line 2 refers"),
+            (&"[".repeat(100), "nested more than"),
+        ] {
+            let error = ConfigurationFile::parse(text.as_bytes()).unwrap_err();
+            assert!(error.contains(cause), "{text}: {error}");
+        }
+    }
+}
