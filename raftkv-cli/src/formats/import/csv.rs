@@ -26,6 +26,34 @@ use std::io::BufRead;
 
 const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
 
+/// The names of the columns with the keys and the values, if they are not `key` and `value`.
+#[derive(Debug, Default, Clone)]
+pub(crate) struct Columns {
+    pub(crate) key: Option<String>,
+    pub(crate) value: Option<String>,
+}
+
+impl Columns {
+    pub(super) fn are_named(&self) -> bool {
+        self.key.is_some() || self.value.is_some()
+    }
+
+    /// Returns the name of the field that a column of the header fills.
+    fn field_of(&self, column: &str) -> String {
+        let normalized = |name: &str| name.trim().to_lowercase().replace([' ', '-'], "_");
+        let name = normalized(column);
+        let named = [("key", &self.key), ("value", &self.value)];
+        let named = named.into_iter().filter_map(|(field, given)| Some((field, normalized(given.as_ref()?))));
+        match named.clone().find(|(_, given)| *given == name) {
+            Some((field, _)) => field.to_owned(),
+            None if named.clone().any(|(field, _)| name.trim_end_matches("_base64") == field) => {
+                format!("{name} (replaced)")
+            }
+            None => name,
+        }
+    }
+}
+
 /// Where the header of a file is, and which delimiter it uses.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct HeaderPosition {
@@ -34,11 +62,12 @@ pub(super) struct HeaderPosition {
 }
 
 /// Looks for a header in the first rows of a file.
-pub(super) fn find_header(head: &[u8]) -> Option<HeaderPosition> {
+pub(super) fn find_header(head: &[u8], columns: &Columns) -> Option<HeaderPosition> {
     let with_delimiter = |delimiter: u8| {
         let mut rows = Rows::new(head, delimiter);
         let rows = std::iter::from_fn(|| rows.read().ok().flatten());
-        let header = rows.filter(|row| !row.is_blank()).take(HEADER_LINES).find(|row| Header::of(row).is_some())?;
+        let header =
+            rows.filter(|row| !row.is_blank()).take(HEADER_LINES).find(|row| Header::of(row, columns).is_some())?;
         Some(HeaderPosition { line: header.line, delimiter })
     };
     DELIMITERS.into_iter().filter_map(with_delimiter).min_by_key(|header| header.line)
@@ -49,30 +78,34 @@ pub(super) fn is_sep_line(line: &str) -> bool {
     line.strip_prefix("sep=").is_some_and(|rest| rest.bytes().all(|byte| DELIMITERS.contains(&byte)))
 }
 
-pub(super) fn no_header(line: u64) -> Problem {
-    Problem::new(line, "the file has no CSV header with the columns `key` and `value`")
-        .with_next("add the line key,value at the top, or name another format with --format")
+pub(super) fn no_header(line: u64, columns: &Columns) -> Problem {
+    let [key, value] =
+        [columns.key.as_deref().unwrap_or("key"), columns.value.as_deref().unwrap_or("value")].map(excerpt);
+    Problem::new(line, format!("the file has no CSV header with the columns `{key}` and `{value}`"))
+        .with_next("add the line key,value at the top, name the columns with --key-column and --value-column, or name another format with --format")
 }
 
 /// The header row.
 struct Header {
     names: Vec<String>,
+    /// The names as the file has them.
+    cells: Vec<String>,
     /// Whether each delimiter is followed by a space.
     is_padded: bool,
 }
 
 impl Header {
-    fn of(row: &Row) -> Option<Header> {
+    fn of(row: &Row, columns: &Columns) -> Option<Header> {
         let row = &row.cells;
-        let names: Vec<String> = row.iter().map(|name| name.trim().to_lowercase().replace([' ', '-'], "_")).collect();
+        let names: Vec<String> = row.iter().map(|name| columns.field_of(name)).collect();
         let has = |name: &str| names.iter().any(|known| known == name || *known == format!("{name}_base64"));
         let is_padded = row.iter().skip(1).all(|name| name.starts_with(' '));
-        (has("key") && has("value")).then_some(Header { names, is_padded })
+        (has("key") && has("value")).then(|| Header { names, cells: row.clone(), is_padded })
     }
 
     /// Returns whether a row is this header again, as in files that were concatenated.
     fn is_repeated_by(&self, row: &[String]) -> bool {
-        self.names.iter().zip(row).all(|(name, text)| name.eq_ignore_ascii_case(text.trim()))
+        self.cells.iter().zip(row).all(|(name, text)| name.trim().eq_ignore_ascii_case(text.trim()))
     }
 
     fn pair(&self, row: &[String], ignored: &mut BTreeSet<String>) -> Result<Pair, String> {
@@ -109,11 +142,13 @@ impl Header {
 pub(super) fn read(
     input: impl BufRead,
     delimiter: u8,
+    columns: &Columns,
     take: PairSink<'_>,
     summary: &mut Summary,
 ) -> Result<(), Problem> {
     let mut rows = Rows::new(input, delimiter);
-    let header = read_header(&mut rows, &mut summary.warnings)?;
+    let header = read_header(&mut rows, columns, &mut summary.warnings)?;
+    let mut looks_for_apostrophes = header.names.iter().all(|name| name != "escaped");
     rows.dialect = if header.is_padded { Dialect::Padded } else { Dialect::Exact };
     while let Some(row) = rows.read()? {
         if row.is_blank() {
@@ -131,17 +166,31 @@ pub(super) fn read(
             return Err(problem("the row repeats the header".to_owned())
                 .with_next("remove the row, or use NDJSON if it is a key-value pair"));
         }
-        if !take(row.line, header.pair(&row.cells, &mut summary.ignored).map_err(problem)?) {
+        let pair = header.pair(&row.cells, &mut summary.ignored).map_err(problem)?;
+        let is_marked =
+            |text: &[u8]| text.strip_prefix(b"'").is_some_and(|rest| !rest.is_empty() && !rest.contains(&b'\''));
+        if looks_for_apostrophes && (is_marked(&pair.key) || is_marked(&pair.value)) {
+            looks_for_apostrophes = false;
+            summary.warnings.push(format!(
+                "line {}: a leading apostrophe is imported as text; if it was added for a spreadsheet, restore the column `escaped` of the export, or remove the apostrophes",
+                row.line
+            ));
+        }
+        if !take(row.line, pair) {
             break;
         }
     }
     Ok(())
 }
 
-fn read_header(rows: &mut Rows<impl BufRead>, warnings: &mut Vec<String>) -> Result<Header, Problem> {
+fn read_header(
+    rows: &mut Rows<impl BufRead>,
+    columns: &Columns,
+    warnings: &mut Vec<String>,
+) -> Result<Header, Problem> {
     let mut skipped = 0;
     while let Some(row) = rows.read()? {
-        if let Some(header) = Header::of(&row) {
+        if let Some(header) = Header::of(&row, columns) {
             if skipped > 0 {
                 let plural = if skipped == 1 { "" } else { "s" };
                 warnings.push(format!("skipped {skipped} row{plural} above the header in line {}", row.line));
@@ -150,5 +199,5 @@ fn read_header(rows: &mut Rows<impl BufRead>, warnings: &mut Vec<String>) -> Res
         }
         skipped += u64::from(!row.is_blank() && !is_sep_line(row.cells.concat().trim()));
     }
-    Err(no_header(1))
+    Err(no_header(1, columns))
 }

@@ -2,8 +2,9 @@
 //!
 //! The first lines of most files fit only one format. If they fit both CSV and `.env`, the file
 //! extension decides, and without an extension the file is rejected. The extension does not
-//! override unambiguous contents, because `export` writes NDJSON under any file name. `--format`
-//! overrides everything.
+//! override unambiguous contents, because `export` writes NDJSON under any file name. YAML, TOML and
+//! Java properties resemble the other formats, so only their extension selects them. `--format` overrides
+//! everything.
 
 use super::{HEADER_BYTES, HEADER_LINES, Options, Problem, TEXT_BYTES_MAX, csv, env, excerpt, read_line, utf8};
 use clap::ValueEnum;
@@ -12,7 +13,7 @@ use std::io::BufRead;
 use std::path::Path;
 
 /// The formats, for the error message.
-const FORMATS: &str = "raftkv-cli import --help, which describes the formats: NDJSON, JSON, CSV with the header key,value, .env, Consul and etcd";
+const FORMATS: &str = "raftkv-cli import --help, which describes the formats: NDJSON, JSON, CSV with the header key,value, .env, YAML, TOML, properties, Consul and etcd";
 
 /// A format that `import` reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -23,6 +24,9 @@ pub(crate) enum FileFormat {
     Env,
     Consul,
     Etcd,
+    Yaml,
+    Toml,
+    Properties,
 }
 
 impl FileFormat {
@@ -34,6 +38,9 @@ impl FileFormat {
             "json" => Some(FileFormat::Json),
             "csv" | "tsv" => Some(FileFormat::Csv),
             "env" => Some(FileFormat::Env),
+            "yaml" | "yml" => Some(FileFormat::Yaml),
+            "toml" => Some(FileFormat::Toml),
+            "properties" => Some(FileFormat::Properties),
             _ => name.starts_with(".env.").then_some(FileFormat::Env),
         }
     }
@@ -43,7 +50,7 @@ impl FileFormat {
 /// quotes and continued lines.
 pub(crate) fn foreign_extension(path: &Path) -> Option<String> {
     let extension = path.extension()?.to_string_lossy().to_lowercase();
-    ["properties", "toml", "ini", "yaml", "yml", "hcl", "tfvars"].contains(&extension.as_str()).then_some(extension)
+    ["ini", "hcl", "tfvars"].contains(&extension.as_str()).then_some(extension)
 }
 
 impl fmt::Display for FileFormat {
@@ -59,6 +66,8 @@ pub(super) enum Syntax {
     Json,
     Csv { delimiter: u8 },
     Env,
+    Properties,
+    Nested(FileFormat),
 }
 
 /// Detects the syntax from the first lines, which it reads into `head`. Returns `None` for a blank
@@ -67,14 +76,21 @@ pub(super) enum Syntax {
 pub(super) fn syntax_of(
     text: &mut impl BufRead,
     head: &mut Vec<u8>,
-    options: Options,
+    options: &Options,
 ) -> Result<Option<Syntax>, Problem> {
     let Some((first_line, start)) = read_first_line(text, head)? else { return Ok(None) };
     let first = utf8(&head[start..]).trim();
     let is_json = first.starts_with(['{', '[']) && !env::is_section(first);
     // The title above a CSV header may begin with a bracket.
     let may_be_title = options.extension == Some(FileFormat::Csv) && !first.starts_with("{\"");
-    match options.format {
+    let is_by_extension = |it: &FileFormat| matches!(it, FileFormat::Yaml | FileFormat::Toml | FileFormat::Properties);
+    let by_columns = options.columns.are_named().then_some(FileFormat::Csv);
+    let format = options.format.or(options.extension.filter(is_by_extension)).or(by_columns);
+    match format {
+        Some(format @ (FileFormat::Yaml | FileFormat::Toml)) => return Ok(Some(Syntax::Nested(format))),
+        Some(FileFormat::Json) if options.flatten => return Ok(Some(Syntax::Nested(FileFormat::Json))),
+        None if options.flatten && is_json => return Ok(Some(Syntax::Nested(FileFormat::Json))),
+        Some(FileFormat::Properties) => return Ok(Some(Syntax::Properties)),
         Some(FileFormat::Env) => return Ok(Some(Syntax::Env)),
         Some(FileFormat::Csv) => {}
         Some(FileFormat::Ndjson | FileFormat::Json | FileFormat::Consul | FileFormat::Etcd) => {
@@ -89,9 +105,9 @@ pub(super) fn syntax_of(
             break;
         }
     }
-    match (csv::find_header(head), options.format) {
+    match (csv::find_header(head, &options.columns), format) {
         (Some(header), Some(_)) => Ok(Some(Syntax::Csv { delimiter: header.delimiter })),
-        (None, Some(_)) => Err(csv::no_header(first_line)),
+        (None, Some(_)) => Err(csv::no_header(first_line, &options.columns)),
         (None, None) if is_json => Ok(Some(Syntax::Json)),
         (header, None) => csv_or_env(utf8(head), header, options.extension).map(Some),
     }
@@ -125,7 +141,7 @@ fn csv_or_env(
     let may_be_env = first.is_none_or(|(_, text)| env::is_assignment(text) || env::is_section(text));
     let Some(header) = header else {
         return match (first, extension) {
-            (Some((line, _)), Some(FileFormat::Csv)) => Err(csv::no_header(line)),
+            (Some((line, _)), Some(FileFormat::Csv)) => Err(csv::no_header(line, &csv::Columns::default())),
             (Some((line, text)), _) if !may_be_env => {
                 let cause = format!("`{}` is not in a format that import knows", excerpt(text));
                 Err(Problem::new(line, cause).with_next(FORMATS))

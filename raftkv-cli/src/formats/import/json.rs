@@ -11,7 +11,7 @@
 //! a record ([`reject_unknown_records`]). Numbers, `true` and `false` are stored as they are written.
 //!
 //! A nested object or array is an error because it is ambiguous: it could be stored as JSON text,
-//! or as one key per field.
+//! or as one key per field. With `--flatten`, [`super::nested`] reads the file instead.
 
 use super::json_document::{Document, Lines, Object, items, scalar};
 use super::pair::{Fields, Pair};
@@ -126,9 +126,9 @@ fn pair(line: u64, key: String, value: &RawValue) -> Result<Pair, Problem> {
         Ok(Some(text)) => text,
         Ok(None) => return Err(of_key("null").with_next("\"\" for an empty value, or remove the key")),
         Err(problem) => {
-            return Err(
-                of_key(&problem).with_next("write the JSON text as a string, or use one key for each of its fields")
-            );
+            return Err(of_key(&problem).with_next(
+                "--flatten, which imports one key for each of its fields, or write the JSON text as a string",
+            ));
         }
     };
     Pair::new(key, text).map_err(|problem| Problem::new(line, problem))

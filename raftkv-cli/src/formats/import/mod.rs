@@ -6,6 +6,8 @@
 //! | CSV ([`csv`]) | one of the first rows has the columns `key` and `value` | row by row |
 //! | `.env` ([`mod@env`]) | the first line that is not a comment is `KEY=VALUE` | as a whole |
 //! | JSON ([`json`]) | `{` or `[` | as a whole |
+//! | YAML, TOML, and JSON with `--flatten` ([`nested`]) | the extension or the option | as a whole |
+//! | Java properties ([`properties`]) | the extension | as a whole |
 //! | `etcdctl get -w json` ([`etcd`]) | JSON with `header` and `kvs` | as a whole |
 //! | `consul kv export` ([`consul`]) | a JSON array of objects with `flags` | as a whole |
 //!
@@ -21,22 +23,24 @@ mod consul;
 mod csv;
 mod detection;
 mod env;
-mod env_value;
 mod etcd;
 mod json;
 mod json_document;
 mod json_strings;
 mod ndjson;
+mod nested;
 mod pair;
+mod properties;
 mod rows;
 mod text;
 
 use crate::failure::{Code, Failure};
 use crate::output::printable;
+pub(crate) use csv::Columns;
 use detection::Syntax;
 pub(crate) use detection::{FileFormat, foreign_extension};
 use encoding_rs::Encoding;
-pub(crate) use env::is_env_name;
+pub(crate) use env::{VariableMode, is_env_name};
 use json_document::Document;
 use json_strings::BoundedStrings;
 pub(crate) use pair::Pair;
@@ -122,13 +126,17 @@ impl From<Problem> for Failure {
 pub(crate) type PairSink<'a> = &'a mut dyn FnMut(u64, Pair) -> bool;
 
 /// What is known about a file before it is read.
-#[derive(Debug, Default, Clone, Copy)]
+#[derive(Debug, Default, Clone)]
 pub(crate) struct Options {
     pub(crate) encoding: Option<&'static Encoding>,
     /// The format that the user has named.
     pub(crate) format: Option<FileFormat>,
     /// The format that the name of the file suggests.
     pub(crate) extension: Option<FileFormat>,
+    /// Whether sections and lists become folders of keys.
+    pub(crate) flatten: bool,
+    pub(crate) columns: Columns,
+    pub(crate) variables: Option<VariableMode>,
 }
 
 /// What the user should know about a file that was read without an error.
@@ -152,27 +160,59 @@ pub(crate) fn read(input: impl Read, options: Options, take: PairSink<'_>) -> Re
             named.name()
         ));
     }
-    let Some(syntax) = detection::syntax_of(&mut text, &mut head, options)? else { return Ok(summary) };
+    let Some(syntax) = detection::syntax_of(&mut text, &mut head, &options)? else { return Ok(summary) };
+    check_use_of_options(syntax, &options)?;
     let input = io::Cursor::new(head).chain(text);
     summary.format = Some(match syntax {
-        Syntax::Json => read_json(BufReader::new(BoundedStrings::new(input)), options, take, &mut summary)?,
+        Syntax::Nested(format) => {
+            let mut bytes = Vec::new();
+            // The last character of a file that is too large may be cut.
+            input
+                .take(nested::FILE_BYTES_MAX as u64 + 4)
+                .read_to_end(&mut bytes)
+                .map_err(|cause| Problem::of_io(1, cause))?;
+            nested::read(utf8(&bytes), format, options.flatten, take, &mut summary.warnings)?;
+            format
+        }
+        Syntax::Properties => {
+            let text = read_all(input, Vec::new(), TEXT_BYTES_MAX)?;
+            check_and_deliver(take, &mut summary, |take, _| properties::read(&text, take))?;
+            FileFormat::Properties
+        }
+        Syntax::Json => read_json(BufReader::new(BoundedStrings::new(input)), &options, take, &mut summary)?,
         Syntax::Csv { delimiter } => {
-            csv::read(input, delimiter, take, &mut summary)?;
+            csv::read(input, delimiter, &options.columns, take, &mut summary)?;
             FileFormat::Csv
         }
         Syntax::Env => {
             let text = read_all(input, Vec::new(), TEXT_BYTES_MAX)?;
-            check_and_deliver(take, &mut summary, |take, summary| env::read(&text, take, &mut summary.warnings))?;
+            check_and_deliver(take, &mut summary, |take, summary| {
+                env::read(&text, options.variables, take, &mut summary.warnings)
+            })?;
             FileFormat::Env
         }
     });
     Ok(summary)
 }
 
+/// Refuses an option that would have no effect on this file.
+fn check_use_of_options(syntax: Syntax, options: &Options) -> Result<(), Problem> {
+    let cause = if options.flatten && !matches!(syntax, Syntax::Nested(_)) {
+        "--flatten applies only to JSON, YAML and TOML"
+    } else if options.columns.are_named() && !matches!(syntax, Syntax::Csv { .. }) {
+        "--key-column and --value-column apply only to CSV"
+    } else if options.variables == Some(VariableMode::Expand) && syntax != Syntax::Env {
+        "--variables expand applies only to .env files"
+    } else {
+        return Ok(());
+    };
+    Err(Problem::new(1, cause).with_next("omit the option, or name the format of the file with --format"))
+}
+
 /// Reads any of the formats that are based on JSON, and returns which format it was.
 fn read_json(
     mut input: impl BufRead,
-    options: Options,
+    options: &Options,
     take: PairSink<'_>,
     summary: &mut Summary,
 ) -> Result<FileFormat, Problem> {

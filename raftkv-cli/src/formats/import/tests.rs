@@ -211,7 +211,7 @@ fn a_line_is_handed_on_before_the_next_one_comes() {
 
 /// Reads a file with this name. Returns its key-value pairs as `KEY=VALUE`, and the summary.
 fn read_named(name: &str, format: Option<FileFormat>, input: impl Read) -> Result<(Vec<String>, Summary), Problem> {
-    let options = Options { encoding: None, format, extension: FileFormat::of_path(name.as_ref()) };
+    let options = Options { format, extension: FileFormat::of_path(name.as_ref()), ..Options::default() };
     let mut pairs = Vec::new();
     let summary = read(input, options, &mut |_, pair| {
         pairs.push(format!("{}={}", utf8(&pair.key), utf8(&pair.value)));
@@ -406,4 +406,54 @@ fn oversized_input_is_rejected_as_soon_as_it_passes_the_limit() {
         let problem = read_named("-", None, &mut input).expect_err(start);
         assert!(problem.cause.contains(wanted) && input.limit() > 0, "{start}: {problem}");
     }
+}
+
+/// Returns the values, followed by the warnings.
+fn values_with(text: &str, options: Options) -> Result<Vec<String>, Problem> {
+    let mut found = Vec::new();
+    let summary = read(text.as_bytes(), options, &mut |_, pair| {
+        found.push(String::from_utf8(pair.value.to_vec()).unwrap());
+        true
+    })?;
+    found.extend(summary.warnings);
+    Ok(found)
+}
+
+#[test]
+fn variables_are_kept_or_expanded_on_request() {
+    let with = |text: &str, mode| values_with(text, Options { variables: Some(mode), ..Options::default() });
+    let text = "NAME=shop\nA=\"${NAME}-é\\$x\"\nB=$NAME/$5\nC='$NAME'\nD=${RAFTKV_NEVER_SET:-é}\n";
+    assert_eq!(with(text, VariableMode::Expand).unwrap(), ["shop", "shop-é$x", "shop/$5", "$NAME", "é"]);
+    assert_eq!(with(text, VariableMode::Keep).unwrap()[1..3], ["${NAME}-é$x", "$NAME/$5"]);
+    let doubling = format!("A=xx\n{}", "A=$A$A\n".repeat(40));
+    for (text, cause) in [
+        ("A=$RAFTKV_NEVER_SET", "is set neither"),
+        ("A=$(date)", "cannot be expanded"),
+        (&doubling, "expand to more than"),
+        ("key,value\na,$B", "only to .env files"),
+    ] {
+        assert!(with(text, VariableMode::Expand).unwrap_err().cause.contains(cause), "{cause}");
+    }
+}
+
+#[test]
+fn the_columns_of_a_csv_file_can_be_named() {
+    let named = |key: &str, value: &str| {
+        let columns = Columns { key: Some(key.to_owned()), value: Some(value.to_owned()) };
+        values_with("Setting Name;value;Production\ncolor;red;green\n", Options { columns, ..Options::default() })
+    };
+    assert_eq!(named("setting name", "production").unwrap(), ["green"]);
+    assert!(named("name", "production").unwrap_err().cause.contains("`name` and `production`"));
+}
+
+#[test]
+fn a_value_that_was_probably_not_meant_gets_a_warning() {
+    for (text, value, warning) in [
+        ("key,value\nport,'8080\n", "'8080", "line 2: a leading apostrophe"),
+        ("OPTS=--title=\"Build #7\"\n", "--title=\"Build", "between quotes"),
+    ] {
+        let found = values_with(text, Options::default()).unwrap();
+        assert!(found[0] == value && found[1].contains(warning), "{found:?}");
+    }
+    assert_eq!(values_with("A=it's # a comment\n", Options::default()).unwrap(), ["it's"]);
 }

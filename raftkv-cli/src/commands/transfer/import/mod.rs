@@ -13,7 +13,7 @@ use crate::connection::globals::Globals;
 use crate::etcd::copy_in::copy_in;
 use crate::etcd::{Etcd, EtcdOptions};
 use crate::failure::{Code, Failure};
-use crate::formats::import::{self, FileFormat, Options, Pair, Problem, Summary};
+use crate::formats::import::{self, Columns, FileFormat, Options, Pair, Problem, Summary, VariableMode};
 use crate::options::{bytes_of, warn_if_pattern};
 use crate::output::{Output, print_stderr};
 use crate::pending_writes::Writes;
@@ -41,7 +41,18 @@ const PAIRS_AHEAD: usize = 64;
 /// The maximum size of those key-value pairs. A larger pair waits alone.
 const BYTES_AHEAD: usize = 32 << 20;
 /// The arguments that apply only to a file.
-const FILE_OPTIONS: [&str; 6] = ["file", "add_prefix", "leased", "encoding", "format", "dry_run"];
+const FILE_OPTIONS: [&str; 10] = [
+    "file",
+    "add_prefix",
+    "leased",
+    "encoding",
+    "format",
+    "dry_run",
+    "flatten",
+    "key_column",
+    "value_column",
+    "variables",
+];
 /// The wording of the error if no file is given.
 const STDIN_ARGUMENT: StdinArgument =
     StdinArgument { name: "file", direct_example: "raftkv-cli import FILE", stdin_example: "raftkv-cli import -" };
@@ -49,9 +60,14 @@ const STDIN_ARGUMENT: StdinArgument =
 /// Import keys and values from a file
 ///
 /// Detects the format of the file: NDJSON as `export` and `scan -o json` write it, JSON, CSV with a
-/// header, .env, and the exports of Consul and etcd. The encoding is UTF-8 or UTF-16, unless
-/// --encoding names another encoding. If a key occurs several times, the last value wins. With
-/// --prefix, the other keys of the file are skipped. An import from a file never deletes a key.
+/// header, .env, and the exports of Consul and etcd. YAML, TOML and Java properties are recognized by
+/// their extension. The encoding is UTF-8 or UTF-16, unless --encoding names another encoding. If a
+/// key occurs several times, the last value wins. With --prefix, the other keys of the file are
+/// skipped. An import from a file never deletes a key.
+///
+/// With --flatten, the sections and lists of JSON, YAML and TOML become folders, as in db/host and
+/// servers/0. Values stay as they are written, so 007, 1.10, no and null do not change. Such a file
+/// can have 4 MiB and 64 levels, and its aliases can expand to two million keys.
 ///
 /// If the contents fit two formats, the file extension decides. Without an extension, such a file
 /// is rejected unless --format names its format. --dry-run shows how a file would be read.
@@ -87,6 +103,11 @@ const STDIN_ARGUMENT: StdinArgument =
            other columns: key_base64, value_base64, ttl
   .env     COLOR=green   # a comment
            MOTD="two\nlines"
+  YAML     db:
+             host: db1
+  TOML     [db]
+           host = "db1"
+  Java     db.host = db1
   Consul   consul kv export | raftkv-cli import
   etcd     etcdctl get --prefix '' -w json | raftkv-cli import
 
@@ -94,6 +115,7 @@ Examples:
   raftkv-cli export backup.ndjson && raftkv-cli import backup.ndjson
   raftkv-cli import backup.ndjson --prefix config/
   raftkv-cli import settings.env --dry-run
+  raftkv-cli import config.yaml --flatten --add-prefix app/
   raftkv-cli import settings.csv --encoding windows-1252
   jq -c '.[] | {key, value}' pairs.json | raftkv-cli import
   raftkv-cli import --from-etcd https://10.0.0.1:2379 --etcd-ca ca.crt --follow"#)]
@@ -111,6 +133,19 @@ pub(crate) struct ImportArguments {
     /// The format of the file [default: detected]
     #[arg(long, value_name = "FORMAT")]
     pub(crate) format: Option<FileFormat>,
+    /// Import the sections and lists of JSON, YAML or TOML as folders of keys
+    #[arg(long)]
+    pub(crate) flatten: bool,
+    /// The column of a CSV file that has the keys [default: key]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) key_column: Option<String>,
+    /// The column of a CSV file that has the values [default: value]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) value_column: Option<String>,
+    /// In a .env file, keep $NAME and ${NAME} as text, or expand them from the earlier lines and then from
+    /// the environment [default: refuse the file]
+    #[arg(long, value_name = "MODE")]
+    pub(crate) variables: Option<VariableMode>,
     /// Check the whole file, and print its format and its first key-value pairs. Does not connect
     /// to the cluster, so the cluster's size limits are not checked
     #[arg(long)]
@@ -244,7 +279,9 @@ fn open_input(arguments: &ImportArguments) -> Result<(File, Options), Failure> {
             .with_next("convert the file to JSON; or, if it has only plain KEY=VALUE lines, --format env --dry-run"));
     }
     let extension = arguments.file.as_deref().and_then(FileFormat::of_path);
-    Ok((file, Options { encoding: arguments.encoding, format: arguments.format, extension }))
+    let ImportArguments { encoding, format, flatten, variables, .. } = *arguments;
+    let columns = Columns { key: arguments.key_column.clone(), value: arguments.value_column.clone() };
+    Ok((file, Options { encoding, format, extension, flatten, columns, variables }))
 }
 
 fn print_warnings(summary: &Summary, selection: &Selection) {

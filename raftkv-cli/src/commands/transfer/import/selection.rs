@@ -1,11 +1,16 @@
 //! Decides which key-value pairs of a file `import` writes, and counts the others.
 
 use crate::formats::import::Pair;
-use crate::output::print_stderr;
+use crate::output::{print_stderr, printable};
 use crate::own_keys::OwnKeys;
 use crate::quoting::quoted;
+use std::collections::HashSet;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The number of keys that are remembered to notice a repetition. Files of any size must fit into memory.
+const REMEMBERED_MAX: usize = 200_000;
 
 pub(super) struct Selection {
     prefix: OsString,
@@ -18,6 +23,10 @@ pub(super) struct Selection {
     pub(super) leased: u64,
     without_prefix: u64,
     own_keys: OwnKeys,
+    /// The hashes of the first keys.
+    seen: HashSet<u64>,
+    repetitions: u64,
+    first_repeated: Option<String>,
 }
 
 impl Selection {
@@ -30,6 +39,9 @@ impl Selection {
             leased: 0,
             without_prefix: 0,
             own_keys: OwnKeys::default(),
+            seen: HashSet::new(),
+            repetitions: 0,
+            first_repeated: None,
         }
     }
 
@@ -50,11 +62,30 @@ impl Selection {
             false
         } else {
             self.selected += 1;
+            self.note_repetition(&pair.key);
             true
         }
     }
 
+    fn note_repetition(&mut self, key: &[u8]) {
+        let hash = xxh3_64(key);
+        if self.seen.contains(&hash) {
+            self.repetitions += 1;
+            self.first_repeated.get_or_insert_with(|| printable(key, 60));
+        } else if self.seen.len() < REMEMBERED_MAX {
+            self.seen.insert(hash);
+        }
+    }
+
     pub(super) fn report_skipped(&self) {
+        if let Some(key) = &self.first_repeated {
+            let more = if self.repetitions > 1 {
+                format!(" ({} repetitions in all)", self.repetitions)
+            } else {
+                String::new()
+            };
+            print_stderr(&format!("warning: the key {key} occurs more than once, and its last value wins{more}"));
+        }
         if self.without_prefix > 0 {
             let prefix = quoted(&self.prefix);
             print_stderr(&format!("keys skipped because they do not begin with {prefix}: {}", self.without_prefix));

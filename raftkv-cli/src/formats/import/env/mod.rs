@@ -7,12 +7,18 @@
 //! PATTERN='$5 "as is"'
 //! ```
 //!
-//! [`super::env_value`] has the rules for values.
+//! [`value`] has the rules for values.
 
-use super::env_value::{self, Guess};
+mod value;
+mod variables;
+
+pub(crate) use variables::VariableMode;
+
 use super::pair::Pair;
 use super::{PairSink, Problem, TEXT_BYTES_MAX, excerpt};
 use std::borrow::Cow;
+use value::Guess;
+use variables::Variables;
 
 /// Returns whether a trimmed line is `KEY=VALUE`.
 pub(super) fn is_assignment(line: &str) -> bool {
@@ -41,10 +47,16 @@ pub(super) fn name_and_rest(line: &str) -> Option<(&str, &str)> {
 }
 
 /// Passes the key-value pairs of a file to `take`.
-pub(super) fn read(text: &str, take: PairSink<'_>, warnings: &mut Vec<String>) -> Result<(), Problem> {
+pub(super) fn read(
+    text: &str,
+    mode: Option<VariableMode>,
+    take: PairSink<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<(), Problem> {
     // Old Mac files end their lines with a carriage return alone.
     let text = if text.contains('\n') { Cow::Borrowed(text) } else { Cow::Owned(text.replace('\r', "\n")) };
     let (mut rest, mut number) = (&*text, 1);
+    let mut variables = Variables::new(mode);
     let mut reported: Vec<Guess> = Vec::new();
     while !rest.is_empty() {
         let (line, after) = rest.split_once('\n').unwrap_or((rest, ""));
@@ -55,7 +67,7 @@ pub(super) fn read(text: &str, take: PairSink<'_>, warnings: &mut Vec<String>) -
         }
         let name = name_of(line, number)?;
         let start = rest.find('=').expect("the line has an equals sign after the name") + 1;
-        let value = env_value::read(&rest[start..], name, line.starts_with("export "));
+        let value = value::read(&rest[start..], name, line.starts_with("export "), &variables);
         let value = value.map_err(|error| error.problem(number, name))?;
         if value.text.len() as u64 > TEXT_BYTES_MAX {
             return Err(Problem::too_long(number, "the value"));
@@ -64,6 +76,7 @@ pub(super) fn read(text: &str, take: PairSink<'_>, warnings: &mut Vec<String>) -
             warnings.push(format!("line {number}: {}", guess.describe(name)));
             reported.push(guess);
         }
+        variables.assign(name, &value.text);
         let pair = Pair::new(name.to_owned(), value.text).map_err(|problem| Problem::new(number, problem))?;
         if !take(number, pair) {
             break;

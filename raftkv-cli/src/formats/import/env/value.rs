@@ -7,12 +7,13 @@
 //! - In a Windows path, such as `"c:\new\table"` or `C:\temp\`, backslashes are plain text.
 //! - As in a shell, `#` begins a comment only after whitespace, so `COLOR=#ff0000` has a value.
 //!   `COLOR= #ff0000` and `COLOR=# red` are errors.
-//! - `$NAME` is an error, unless single quotes or a backslash mark it as plain text.
+//! - `$NAME` is an error, unless single quotes or a backslash mark it as plain text, or `--variables` decides.
 //! - `NAME=VALUE; export NAME`, as `ssh-agent` writes it, is one assignment. Other shell syntax is an
 //!   error. A semicolon alone is plain text, as in `DSN=host=db;port=5432`.
 
-use super::env::name_and_rest;
-use super::{Problem, excerpt};
+use super::name_and_rest;
+use super::variables::Variables;
+use crate::formats::import::{Problem, excerpt};
 
 /// A value, and where it ends.
 pub(super) struct Value {
@@ -29,6 +30,8 @@ pub(super) enum Guess {
     Continuation,
     /// `\n`, `\r` or `\t` is part of a path.
     WindowsPath,
+    /// A `#` begins a comment, although a shell would find it between quotes.
+    HashInQuotes,
 }
 
 impl Guess {
@@ -37,6 +40,9 @@ impl Guess {
         match self {
             Guess::Continuation => format!(
                 "a backslash continues the value of `{name}` on the next line; if the backslash belongs to the value, put single quotes around the value"
+            ),
+            Guess::HashInQuotes => format!(
+                "the value of `{name}` ends at a # that is between quotes; if the rest belongs to it, put single quotes around the whole value"
             ),
             Guess::WindowsPath => {
                 format!("the value of `{name}` is read as a Windows path, so its backslashes do not begin escapes")
@@ -53,6 +59,12 @@ pub(super) enum ValueError {
     TrailingText(String),
     /// The value contains text that may be a variable reference.
     Variable(String),
+    /// A reference is a command, or uses a feature of the shell other than a default.
+    Unexpandable(String),
+    /// The variable with this name has no value.
+    Unset(String),
+    /// The variables of the file expand to too much text.
+    ExpandsTooFar,
     /// The value begins with a `#` that may start a comment.
     Hash(String),
     /// A backslash may be plain text or begin an escape.
@@ -75,7 +87,19 @@ impl ValueError {
             ),
             ValueError::Variable(text) => (
                 format!("`{text}` in the value of `{name}` may be a variable or plain text"),
-                "put single quotes around plain text, or replace the variable with its value",
+                "--variables keep or --variables expand, or put single quotes around plain text",
+            ),
+            ValueError::Unexpandable(text) => (
+                format!("`{text}` in the value of `{name}` cannot be expanded"),
+                "write $NAME, ${NAME} or ${NAME:-DEFAULT}, or put single quotes around plain text",
+            ),
+            ValueError::Unset(variable) => (
+                format!("`{variable}` in the value of `{name}` is set neither above nor in the environment"),
+                "set it, give it a default with ${NAME:-DEFAULT}, or pass --variables keep",
+            ),
+            ValueError::ExpandsTooFar => (
+                format!("the variables up to `{name}` expand to more than 41 MiB"),
+                "split the file, or pass --variables keep",
             ),
             ValueError::Backslash => (
                 format!("a backslash in the value of `{name}` may be plain text or begin an escape"),
@@ -95,13 +119,13 @@ impl ValueError {
 }
 
 /// Reads the value at the start of `text`. `is_exported` says whether the line begins with `export`.
-pub(super) fn read(text: &str, name: &str, is_exported: bool) -> Result<Value, ValueError> {
+pub(super) fn read(text: &str, name: &str, is_exported: bool, variables: &Variables) -> Result<Value, ValueError> {
     let trimmed = text.trim_start_matches([' ', '\t', '\u{a0}']);
     let value = match trimmed.split_at_checked(1) {
         Some(("'", rest)) => single_quoted(rest)?,
-        Some(("\"", rest)) if is_windows_path(rest) => quoted_path(rest)?,
-        Some(("\"", rest)) => with_escapes(rest)?,
-        _ => return unquoted(text, name, is_exported),
+        Some(("\"", rest)) if is_windows_path(rest) => quoted_path(rest, variables)?,
+        Some(("\"", rest)) => with_escapes(rest, variables)?,
+        _ => return unquoted(text, name, is_exported, variables),
     };
     let end = text.len() - trimmed.len() + 1 + value.length;
     let line = first_line(&text[end..]);
@@ -112,7 +136,7 @@ pub(super) fn read(text: &str, name: &str, is_exported: bool) -> Result<Value, V
     Ok(Value { length: end + line.len(), ..value })
 }
 
-fn unquoted(text: &str, name: &str, is_exported: bool) -> Result<Value, ValueError> {
+fn unquoted(text: &str, name: &str, is_exported: bool, variables: &Variables) -> Result<Value, ValueError> {
     let line = first_line(text);
     if let Some(after) = line.trim().strip_prefix('#').map(|after| after.trim_start_matches('#'))
         && !after.is_empty()
@@ -121,12 +145,15 @@ fn unquoted(text: &str, name: &str, is_exported: bool) -> Result<Value, ValueErr
         return Err(ValueError::Hash(excerpt(line.trim())));
     }
     let joined = join_lines(text)?;
-    let value = without_export(without_comment(&joined.text).trim(), name);
-    reject_variables(value)?;
+    let (before, comment) = joined.text.split_at(without_comment(&joined.text).len());
+    let is_cut = ['"', '\''].into_iter().any(|quote| before.matches(quote).count() % 2 == 1 && comment.contains(quote));
+    let guess = if is_cut { Some(Guess::HashInQuotes) } else { joined.guess };
+    let value = without_export(before.trim(), name);
+    let text = variables.substitute(value)?;
     if is_shell_syntax(value, is_exported) {
         return Err(ValueError::ShellSyntax(excerpt(value)));
     }
-    Ok(Value { text: value.to_owned(), ..joined })
+    Ok(Value { text, guess, ..joined })
 }
 
 /// Reads a line, and the lines on which a backslash continues it.
@@ -178,9 +205,9 @@ fn single_quoted(text: &str) -> Result<Value, ValueError> {
 }
 
 /// Reads a Windows path and its closing double quote.
-fn quoted_path(text: &str) -> Result<Value, ValueError> {
+fn quoted_path(text: &str, variables: &Variables) -> Result<Value, ValueError> {
     let path = verbatim(text, '"')?;
-    reject_variables(&path.text)?;
+    let text = variables.substitute(&path.text)?;
     let is_escape = |name: &&str| name.starts_with(['n', 'r', 't']);
     let names = path.text.trim_start_matches('\\');
     let mut escapes = names.split('\\').skip(1).filter(is_escape).peekable();
@@ -190,11 +217,11 @@ fn quoted_path(text: &str) -> Result<Value, ValueError> {
     if is_text || names.contains(r"\\") {
         return Err(ValueError::Backslash);
     }
-    Ok(Value { guess, ..path })
+    Ok(Value { text, guess, ..path })
 }
 
 /// Reads text with escapes, and its closing double quote.
-fn with_escapes(text: &str) -> Result<Value, ValueError> {
+fn with_escapes(text: &str, variables: &Variables) -> Result<Value, ValueError> {
     let mut value = String::new();
     let mut has_control_escape = false;
     // Such a backslash shows that the author did not think of escapes.
@@ -224,10 +251,12 @@ fn with_escapes(text: &str) -> Result<Value, ValueError> {
                 }
                 None => break,
             },
-            '$' => match variable(&text[offset..]) {
-                Some(variable) => return Err(variable),
-                None => value.push('$'),
-            },
+            '$' => {
+                let end = offset + variables.append_reference(&text[offset..], &mut value)?;
+                while characters.offset() < end {
+                    characters.next();
+                }
+            }
             '\r' if characters.as_str().starts_with('\n') => {}
             _ => value.push(character),
         }
@@ -283,15 +312,4 @@ fn without_comment(line: &str) -> &str {
 /// Returns the first line with its line break.
 fn first_line(text: &str) -> &str {
     text.find('\n').map_or(text, |end| &text[..=end])
-}
-
-fn reject_variables(value: &str) -> Result<(), ValueError> {
-    value.match_indices('$').find_map(|(offset, _)| variable(&value[offset..])).map_or(Ok(()), Err)
-}
-
-/// Returns the error for a variable reference at the start of `text`: `$NAME`, `${…` or `$(…`.
-fn variable(text: &str) -> Option<ValueError> {
-    let is_variable = |next: char| next.is_ascii_alphabetic() || "_{(".contains(next);
-    let reference = || excerpt(text.split(['"', ' ', '\n']).next().unwrap_or_default());
-    text.strip_prefix('$')?.starts_with(is_variable).then(|| ValueError::Variable(reference()))
 }
