@@ -4,6 +4,7 @@
 //! leading apostrophe does. The column `escaped` marks the rows with such apostrophes, because `import`
 //! must not remove an apostrophe from other files.
 
+use crate::output::printable;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use client::KeyValue;
@@ -11,9 +12,13 @@ use client::KeyValue;
 /// Without the byte order mark, Excel reads the file in a legacy code page.
 pub(super) const HEADER: &str = "\u{feff}key,value,key_base64,value_base64,lease,escaped\n";
 
+/// Excel cuts a longer cell.
+const CELL_CHARACTERS_MAX: usize = 32_767;
+
 const MONTHS: &str = "january february march april may june july august september october november december";
 
-pub(super) fn append(text: &mut Vec<u8>, kv: &KeyValue) {
+/// Keeps the first warning in `warning`.
+pub(super) fn append(text: &mut Vec<u8>, kv: &KeyValue, warning: &mut Option<String>) {
     // `import` takes whitespace around a key for a mistake.
     let [key, key_base64] = text_or_base64(&kv.key, |key| key.trim() == key);
     let [value, value_base64] = text_or_base64(&kv.value, |_| true);
@@ -22,6 +27,12 @@ pub(super) fn append(text: &mut Vec<u8>, kv: &KeyValue) {
     for cell in [key, value, key_base64, value_base64, lease] {
         if !cell.is_empty() {
             let apostrophe = if stays_text(&cell) { "" } else { "'" };
+            if warning.is_none() && apostrophe.len() + cell.encode_utf16().count() > CELL_CHARACTERS_MAX {
+                *warning = Some(format!(
+                    "values such as that of {} exceed the {CELL_CHARACTERS_MAX} characters of a spreadsheet's cell; do not import the file after a spreadsheet has saved it",
+                    printable(&kv.key, 60)
+                ));
+            }
             is_escaped |= !apostrophe.is_empty();
             text.extend(format!("\"{apostrophe}{}\"", cell.replace('"', "\"\"")).bytes());
         }

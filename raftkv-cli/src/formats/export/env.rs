@@ -14,6 +14,7 @@ const OTHER_FORMATS: &str = "--format csv or --format ndjson, which can hold any
 pub(super) struct Notes {
     not_a_variable: Option<String>,
     leased: Option<String>,
+    quoted: Option<String>,
 }
 
 impl Notes {
@@ -26,7 +27,10 @@ impl Notes {
         let leased = self
             .leased
             .map(|key| format!("a .env file records no leases, so keys such as {key} will not expire after an import"));
-        not_a_variable.into_iter().chain(leased).collect()
+        let quoted = self.quoted.map(|key| {
+            format!("values such as that of {key} need quotes, which a shell removes, but `docker run --env-file` and `kubectl --from-env-file` keep")
+        });
+        not_a_variable.into_iter().chain(leased).chain(quoted).collect()
     }
 }
 
@@ -47,7 +51,13 @@ pub(super) fn append(text: &mut Vec<u8>, kv: &KeyValue, notes: &mut Notes) -> Re
     if kv.lease.is_some() {
         notes.leased.get_or_insert_with(shown);
     }
-    text.extend(format!("{name}={}\n", quoted(value)).bytes());
+    let written = if needs_quotes(value) {
+        notes.quoted.get_or_insert_with(shown);
+        &quoted(value)
+    } else {
+        value
+    };
+    text.extend(format!("{name}={written}\n").bytes());
     if text.len() as u64 > WHOLE_FILE_BYTES_MAX {
         return Err(rejected(format!("a .env file is limited to {}", human_bytes(WHOLE_FILE_BYTES_MAX))));
     }
@@ -57,6 +67,13 @@ pub(super) fn append(text: &mut Vec<u8>, kv: &KeyValue, notes: &mut Notes) -> Re
 fn is_variable(name: &str) -> bool {
     !name.starts_with(|first: char| first.is_ascii_digit())
         && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_')
+}
+
+fn needs_quotes(value: &str) -> bool {
+    // zsh replaces `=ls` with the path of that program, also after a colon.
+    !value.chars().all(|it| it.is_alphanumeric() || "_@%+=:,./-".contains(it))
+        || value.starts_with('=')
+        || value.contains(":=")
 }
 
 fn quoted(value: &str) -> String {

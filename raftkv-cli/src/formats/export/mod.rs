@@ -24,12 +24,13 @@ pub(crate) struct Encoder {
     format: ExportFormat,
     text: Vec<u8>,
     env: env::Notes,
+    csv_warning: Option<String>,
 }
 
 impl Encoder {
     pub(crate) fn new(format: ExportFormat) -> Encoder {
         let text = if format == ExportFormat::Csv { csv::HEADER.into() } else { Vec::new() };
-        Encoder { format, text, env: env::Notes::default() }
+        Encoder { format, text, env: env::Notes::default(), csv_warning: None }
     }
 
     /// Returns whether the file must not contain this key. A `.env` file records no leases, so importing it
@@ -48,7 +49,7 @@ impl Encoder {
             ExportFormat::Ndjson => {
                 formats::write_line(&mut self.text, kv, Parts::KeyAndValue).expect("writing to a vector cannot fail");
             }
-            ExportFormat::Csv => csv::append(&mut self.text, kv),
+            ExportFormat::Csv => csv::append(&mut self.text, kv, &mut self.csv_warning),
             // A later pair may be rejected, and a program must not start with half of its settings.
             ExportFormat::Env => return env::append(&mut self.text, kv, &mut self.env),
         }
@@ -59,7 +60,7 @@ impl Encoder {
 
     /// Returns the rest of the text, and the warnings about it.
     pub(crate) fn finish(self) -> (Vec<u8>, Vec<String>) {
-        (self.text, self.env.warnings())
+        (self.text, self.env.warnings().into_iter().chain(self.csv_warning).collect())
     }
 }
 

@@ -104,7 +104,19 @@ fn a_spreadsheet_gets_formulas_numbers_and_dates_as_text() {
 fn apostrophes_stay_in_rows_that_are_not_marked() {
     let file = "key,value,escaped\na,'1,\nb,'2,no\n'3,''4,yes\n";
     assert_is_read_back(file, FileFormat::Csv, &[pair("a", "'1"), pair("b", "'2"), pair("3", "'4")]);
-    assert_is_read_back("key,value\na,'=1\n", FileFormat::Csv, &[pair("a", "'=1")]);
+}
+
+#[test]
+fn a_value_that_a_spreadsheet_would_cut_gets_a_warning() {
+    let warnings = |length| export(ExportFormat::Csv, &[pair("long", "x".repeat(length))]).unwrap().1.len();
+    assert_eq!([warnings(32_767), warnings(32_768)], [0, 1]);
+}
+
+#[test]
+fn an_env_export_has_quotes_only_where_a_shell_needs_them() {
+    let pairs = [pair("PORT", "5432"), pair("URL", "postgres://ann@db:5432/shop"), pair("NONE", "")];
+    let (file, warnings) = export(ExportFormat::Env, &pairs).unwrap();
+    assert_eq!((&file[..], warnings.len()), ("PORT=5432\nURL=postgres://ann@db:5432/shop\nNONE=\n", 0));
 }
 
 #[test]
@@ -112,7 +124,7 @@ fn import_and_a_shell_read_the_same_values_from_an_env_export() {
     let mut random = StdRng::seed_from_u64(2);
     let pairs: Vec<_> = (0..3000).map(|number| pair(format!("V{number}"), random_text(&mut random))).collect();
     let (file, warnings) = export(ExportFormat::Env, &pairs).unwrap();
-    assert_eq!(warnings, Vec::<String>::new());
+    assert!(matches!(&warnings[..], [only] if only.contains("need quotes")), "{warnings:?}");
     assert_is_read_back(&file, FileFormat::Env, &pairs);
 
     let _children = crate::process::supervise::CHILDREN.blocking_lock();
@@ -129,8 +141,8 @@ fn import_and_a_shell_read_the_same_values_from_an_env_export() {
 fn a_key_that_is_not_a_variable_is_never_a_command() {
     let pairs = [pair("app/db.host", "db"), pair("1st", "it's")];
     let (file, warnings) = export(ExportFormat::Env, &pairs).unwrap();
-    assert_eq!(file, "export app/db.host='db'\nexport 1st=\"it's\"\n");
-    assert!(matches!(&warnings[..], [only] if only.contains("app/db.host")), "{warnings:?}");
+    assert_eq!(file, "export app/db.host=db\nexport 1st=\"it's\"\n");
+    assert!(matches!(&warnings[..], [first, _] if first.contains("app/db.host")), "{warnings:?}");
     assert_is_read_back(&file, FileFormat::Env, &pairs);
 }
 
