@@ -52,6 +52,17 @@ jobs:
       - run: make check-api
       - run: make check-packages
 
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 40
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - name: Build and start the CLI, which includes the client library
+        run: cargo run --locked --package raftkv-cli -- --version
+
   book:
     runs-on: ubuntu-24.04
     timeout-minutes: 10

@@ -18,21 +18,19 @@
 //! Orphans become children of this program (`PR_SET_CHILD_SUBREAPER`), so every descendant of this
 //! program belongs to the command, except for the processes that existed before the command
 //! started. The descendants cannot be tracked with a separate process group, because the command
-//! would lose the terminal.
+//! would lose the terminal. [`super::system`] says what other systems than Linux lack.
 
 use crate::failure::Failure;
 use crate::output::print_stderr;
 use crate::process::sent_signals::SentSignals;
+use crate::process::system::{Process, adopt_orphans, processes, terminate_with_this_thread};
 use crate::process::{input, interrupt};
 use client::internal::clock::Clock;
 use client::internal::hang_up::HangUps;
 use humantime::format_duration;
 use rustix::io::Errno;
-use rustix::process::{
-    Pid, Signal, WaitOptions, getpid, getppid, kill_process, set_child_subreaper, set_parent_process_death_signal,
-};
+use rustix::process::{Pid, Signal, WaitOptions, kill_process};
 use std::ffi::OsString;
-use std::fs;
 use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
@@ -81,7 +79,7 @@ async fn run_with_clock<L>(
     let mut hang_ups = HangUps::listen().map_err(signal_failure)?;
     adopt_orphans().map_err(|cause| Failure::other(format!("cannot adopt orphaned child processes: {cause}")))?;
     let environment = environment.iter().map(|(name, value)| (*name, value));
-    let before = descendants(&processes().map_err(|cause| Failure::io("/proc", &cause))?, &[]);
+    let before = descendants(&processes().map_err(|cause| Failure::io("the list of processes", &cause))?, &[]);
     let mut command = Command::new(program);
     command.args(arguments).envs(environment).stdin(input::for_child()).kill_on_drop(true);
     terminate_with_this_thread(&mut command);
@@ -131,23 +129,6 @@ async fn wait_for_deadline(clock: &Clock, moment: Option<Instant>) -> Instant {
     let Some(moment) = moment else { return std::future::pending().await };
     clock.sleep_until(moment).await;
     moment
-}
-
-/// Makes the kernel send SIGTERM to the command when the thread that starts it exits for any
-/// reason. SIGTERM is used instead of SIGKILL so that the command can clean up.
-#[expect(
-    unsafe_code,
-    reason = "between fork and exec not everything is allowed, and only the caller knows what is done there"
-)]
-fn terminate_with_this_thread(command: &mut Command) {
-    let parent = getpid();
-    let in_child = move || {
-        set_parent_process_death_signal(Some(Signal::TERM))?;
-        // If the parent has already exited, the signal would never be sent.
-        if getppid() == Some(parent) { Ok(()) } else { Err(Errno::SRCH.into()) }
-    };
-    // SAFETY: these are two system calls, which take no lock and allocate nothing.
-    unsafe { command.pre_exec(in_child) };
 }
 
 fn forward_signal(tree: &ProcessTree<'_>, signal: Signal) {
@@ -243,35 +224,6 @@ impl ProcessTree<'_> {
     }
 }
 
-/// A process, as listed in `/proc`.
-#[derive(Debug, Clone)]
-struct Process {
-    id: u32,
-    parent: u32,
-    /// The start time in ticks since boot. It is needed because process IDs are reused.
-    started: u64,
-    /// Whether the process has exited but has not been reaped yet.
-    has_exited: bool,
-}
-
-impl Process {
-    fn of(id: u32) -> Option<Process> {
-        let stat = fs::read(format!("/proc/{id}/stat")).ok()?;
-        let stat = String::from_utf8_lossy(&stat);
-        // The name, in parentheses, may contain anything. State and parent follow, and the start
-        // time 20 fields later (proc(5)).
-        let mut fields = stat.rsplit_once(") ")?.1.split(' ');
-        let (state, parent) = (fields.next()?, fields.next()?.parse().ok()?);
-        let started = fields.nth(17)?.parse().ok()?;
-        Some(Process { id, parent, started, has_exited: matches!(state, "Z" | "X") })
-    }
-}
-
-fn processes() -> io::Result<Vec<Process>> {
-    let entries = fs::read_dir("/proc")?;
-    Ok(entries.filter_map(|entry| Process::of(entry.ok()?.file_name().to_str()?.parse().ok()?)).collect())
-}
-
 /// Returns all descendants of this program, except for the processes in `excluded`.
 fn descendants(all: &[Process], excluded: &[Process]) -> Vec<Process> {
     let is_included = |it: &&Process| !excluded.iter().any(|other| (other.id, other.started) == (it.id, it.started));
@@ -284,11 +236,6 @@ fn descendants(all: &[Process], excluded: &[Process]) -> Vec<Process> {
         }
     }
     found
-}
-
-/// Makes orphans become children of this program instead of init.
-fn adopt_orphans() -> io::Result<()> {
-    Ok(set_child_subreaper(Some(getpid()))?)
 }
 
 /// Returns the exit code as a shell reports it: 128 plus the signal number if a signal terminated
@@ -308,6 +255,7 @@ mod tests {
     use super::*;
     use crate::failure::Code;
     use std::ffi::OsStr;
+    use std::fs;
     use std::os::unix::fs::PermissionsExt;
 
     /// Longer than any step of these tests takes.
