@@ -127,7 +127,7 @@ async fn run(command: Command, globals: Globals) -> Result<(), Failure> {
 
 fn report(failure: &Failure) -> ExitCode {
     if !failure.code.is_quiet() {
-        output::print_stderr(&failure.to_string());
+        output::print_failure(failure);
     }
     ExitCode::from(failure.code.number())
 }

@@ -160,6 +160,31 @@ pub(crate) fn print_stderr(message: &str) {
     let _written = Escaping(io::stderr()).write_all(format!("{message}\n").as_bytes());
 }
 
+/// Prints an error. On a terminal, its description breaks between words. The advice is left alone, because it may be a
+/// command to copy.
+pub(crate) fn print_failure(failure: &Failure) {
+    let text = failure.to_string();
+    let width = terminal_size::terminal_size_of(io::stderr()).map(|(Width(columns), _)| usize::from(columns));
+    let (description, rest) = text.split_at(text.find('\n').unwrap_or(text.len()));
+    print_stderr(&(wrapped(description, width.filter(|width| *width > 0).unwrap_or(usize::MAX)) + rest));
+}
+
+/// Indents the further lines. A word that is too long for a line is not split.
+fn wrapped(text: &str, width: usize) -> String {
+    let mut result = String::new();
+    let mut used = 0;
+    for word in text.split(' ') {
+        let separator = match used {
+            0 => "",
+            _ if used + 1 + columns_of(word) > width => "\n  ",
+            _ => " ",
+        };
+        used = columns_of(word) + if separator.starts_with('\n') { 2 } else { used + separator.len() };
+        result.extend([separator, word]);
+    }
+    result
+}
+
 /// Returns a table without border lines, which people can read and tools such as `cut` can split.
 pub(crate) fn table(headers: &[&str]) -> Table {
     let mut table = Table::new();
@@ -310,6 +335,12 @@ mod tests {
         let mut out = Vec::new();
         write_value(&mut out, &[0; 8 << 20], Reader::Terminal).expect("writing to a vector cannot fail");
         assert!(out.len() <= ESCAPED_MAX + "…\n".len(), "{} bytes", out.len());
+    }
+
+    #[test]
+    fn an_error_breaks_between_words() {
+        assert_eq!(wrapped("error: one two /a/long/path end", 14), "error: one two\n  /a/long/path\n  end");
+        assert_eq!(wrapped("error:  as it is", usize::MAX), "error:  as it is");
     }
 
     #[test]

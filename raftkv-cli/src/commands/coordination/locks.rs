@@ -4,7 +4,7 @@ use crate::connection::connect;
 use crate::connection::globals::{Format, Globals};
 use crate::failure::Failure;
 use crate::options::{bytes_of, warn_if_pattern};
-use crate::output::{Output, print_stderr, printable, table, write_table};
+use crate::output::{Output, print_stderr, printable, printable_key, table, text_column_widths, write_table};
 use crate::quoting::quoted;
 use bytes::Bytes;
 use clap::Args;
@@ -17,6 +17,7 @@ use std::io::{self, Write};
 
 /// The maximum display width of a name or a description in the table.
 const DISPLAY_WIDTH_MAX: usize = 200;
+const HEADERS: [&str; 5] = ["NAME", "STATE", "TOKEN", "LEASE", "CLIENT"];
 /// The number of values that are read at the same time.
 const READS_IN_FLIGHT: usize = 16;
 
@@ -74,18 +75,31 @@ pub(crate) async fn run(arguments: LocksArguments, globals: &Globals) -> Result<
         Ok::<_, Error>((entry, kv.map(|kv| kv.value).unwrap_or_default()))
     };
     let mut described = stream::iter(entries).map(with_value).buffered(READS_IN_FLIGHT);
-    let mut rows = table(&["NAME", "STATE", "TOKEN", "LEASE", "CLIENT"]);
+    let mut rows = Vec::new();
     while let Some((entry, value)) = described.next().await.transpose().map_err(failed)? {
         match format {
-            Format::Table => drop(rows.add_row(entry.row(&value))),
+            Format::Table => rows.push(entry.row(&value)),
             Format::Plain => output.write(|out| entry.write_plain(out, &value))?,
             Format::Json => output.write(|out| entry.write_json(out, &value))?,
         }
     }
     if format == Format::Table {
-        output.write(|out| write_table(out, &rows))?;
+        let fitted = fit(rows, output.width());
+        output.write(|out| write_table(out, table(&HEADERS).add_rows(fitted)))?;
     }
     output.finish()
+}
+
+/// Shortens names and descriptions, so that each client takes one line of the terminal.
+fn fit(mut rows: Vec<[String; 5]>, width: Option<usize>) -> Vec<[String; 5]> {
+    let longest: [usize; 5] =
+        std::array::from_fn(|column| rows.iter().map(|row| row[column].len()).fold(HEADERS[column].len(), usize::max));
+    let [name_width, client_width] = text_column_widths(width, &longest[1..4], [longest[0], longest[4]]);
+    for [name, .., client] in rows.iter_mut().filter(|_| width.is_some()) {
+        *name = printable_key(name.as_bytes(), name_width);
+        *client = printable(client.as_bytes(), client_width);
+    }
+    rows
 }
 
 /// Returns the entries in the order of their names and positions, and the revision that was read.

@@ -6,8 +6,8 @@ use crate::failure::{Code, Failure};
 use crate::options::{self, bytes_of};
 use crate::output::{print_result, print_stderr};
 use crate::process::editor::Editor;
-use crate::process::interrupt;
 use crate::process::source::Source;
+use crate::process::{confirmation, interrupt};
 use crate::quoting::quoted;
 use bytes::Bytes;
 use clap::Args;
@@ -30,6 +30,8 @@ const EXTENSION_BYTES_MAX: usize = 10;
 /// Nothing is written if the value is unchanged, or if the editor fails. If another client has changed
 /// the key in the meantime, nothing is written either, and the command exits with code 4. After a
 /// failure, the message names a file that contains your text.
+///
+/// On a terminal, the command asks before it writes an emptied value, or JSON that has become invalid.
 ///
 /// Editors end a file with a line break. It is removed again if the old value had none at its end, and
 /// from a new value of a single line.
@@ -71,6 +73,11 @@ pub(crate) async fn run(EditArguments { key }: EditArguments, globals: &Globals)
         if value != saved {
             // After a failure, `put` must get the same value from this file.
             fs::write(&path, &value).map_err(unwritable)?;
+        }
+        if let Some(doubt) = doubt_about(&old_value, &value).filter(|_| confirmation::can_ask())
+            && !confirmation::ask(&format!("{doubt}. Write it anyway?"))?
+        {
+            return Err(Failure::other("nothing was written"));
         }
         tokio::select! {
             written = write(&client, &key, value, old.as_ref()) => written.map(Some),
@@ -115,6 +122,17 @@ async fn write(client: &Client, key: &OsStr, value: Bytes, old: Option<&KeyValue
     })
 }
 
+/// Describes a change that is more likely a slip than intended.
+fn doubt_about(old: &[u8], new: &[u8]) -> Option<String> {
+    let parse = serde_json::from_slice::<serde::de::IgnoredAny>;
+    if new.trim_ascii().is_empty() && !old.trim_ascii().is_empty() {
+        return Some("The new value is empty".to_owned());
+    }
+    // A number or `true` is valid JSON too, but is usually just text.
+    let was_json = matches!(old.trim_ascii_start().first(), Some(b'{' | b'[')) && parse(old).is_ok();
+    Some(format!("The value is no longer valid JSON: {}", parse(new).err().filter(|_| was_json)?))
+}
+
 fn has_changed(path: &Path, old: &[u8]) -> bool {
     // The length is compared first, because the file may be too large to read.
     fs::metadata(path).is_ok_and(|file| file.len() != old.len() as u64 || fs::read(path).map_or(true, |now| now != old))
@@ -152,6 +170,13 @@ mod tests {
         ] {
             assert_eq!(without_added_line_break(saved.into(), old.map(str::as_bytes)), wanted, "{old:?}, {saved:?}");
         }
+    }
+
+    #[test]
+    fn only_an_emptied_value_and_broken_json_raise_a_question() {
+        let asks = |(old, new): (&str, &str)| doubt_about(old.as_bytes(), new.as_bytes()).is_some();
+        assert_eq!([("a", " \n"), ("{\"a\": 1}", "{\"a\": 1,}")].map(asks), [true; 2]);
+        assert_eq!([("", "a"), ("1", "one"), ("[1]", "[2]"), ("[a", "[b")].map(asks), [false; 4]);
     }
 
     #[test]

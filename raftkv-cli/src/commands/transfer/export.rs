@@ -11,8 +11,8 @@ use crate::formats::export::{Encoder, ExportFormat};
 use crate::formats::import::FileFormat;
 use crate::options::LevelArguments;
 use crate::options::bytes_of;
-use crate::output::{Output, print_stderr};
-use crate::process::interrupt;
+use crate::output::{Output, escaped, print_stderr};
+use crate::process::{confirmation, interrupt};
 use clap::Args;
 use client::internal::atomic_file::AtomicFile;
 use client::internal::formats::counted;
@@ -34,7 +34,8 @@ const FILE_OPTIONS: [&str; 7] = ["file", "format", "strip_prefix", "rev", "at", 
 /// Export keys and values as NDJSON, CSV or .env
 ///
 /// All keys are read at one revision, and `import` reads each format back unchanged. The file appears
-/// when it is complete, is readable only by its owner, and replaces an existing file of the same name.
+/// when it is complete, is readable only by its owner, and replaces an existing file of the same name. On a
+/// terminal, the command asks before an export without keys does that.
 ///
 /// In NDJSON, each line is an object as `scan -o json` prints it.
 ///
@@ -42,7 +43,7 @@ const FILE_OPTIONS: [&str; 7] = ["file", "format", "strip_prefix", "rev", "at", 
 /// apostrophe, and its row has "yes" in the column `escaped`. Bytes that are not text, and text that an
 /// apostrophe cannot protect, are written to the columns key_base64 and value_base64.
 ///
-/// In a .env file, values are quoted so that a shell expands nothing. Values must be text, and keys may
+/// In a .env file, values have quotes only if a shell needs them. Values must be text, and keys may
 /// contain only letters, digits and _-./:@ (a shell accepts only letters, digits and _). Otherwise nothing
 /// is written, and the exit code is 2. The cluster's own keys under .raftkv/ are omitted.
 ///
@@ -188,6 +189,14 @@ async fn to_file(path: &Path, export: Export) -> Result<(u64, u64), Failure> {
     let failed = |cause: io::Error| Failure::io(&shown, &cause);
     let mut destination = Destination::open(path).map_err(|cause| Failure::named_file(path, &cause))?;
     let exported = export.write(&progress(), |text| destination.out().write_all(text).map_err(failed)).await?;
+    let replaces_data = std::fs::metadata(path).is_ok_and(|old| old.is_file() && old.len() > 0);
+    if exported.0 == 0 && replaces_data && confirmation::can_ask() {
+        let question = format!("No key was found. Replace {} with an empty export?", escaped(&shown));
+        if !confirmation::ask(&question)? {
+            return Err(Failure::other(format!("no key was found, so {shown} was not replaced"))
+                .with_next("check --prefix with raftkv-cli ls"));
+        }
+    }
     destination.finish().map_err(failed)?;
     Ok(exported)
 }

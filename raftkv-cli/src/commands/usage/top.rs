@@ -6,6 +6,7 @@ use crate::connection::globals::{Format, Globals};
 use crate::failure::{Code, Failure};
 use crate::output::{Output, human_bytes, print_stderr, printable, printable_key, table, write_table};
 use crate::process::interrupt::interrupted;
+use crate::process::keyboard::quit_pressed;
 use clap::{Args, ValueEnum};
 use client::Client;
 use client::internal::admin::operations::{CallerLoad, Empty, Load, PrefixLoad, request::Kind};
@@ -28,7 +29,7 @@ const CLEAR: &[u8] = b"\x1b[H\x1b[J";
 
 /// Show who causes the load of the cluster
 ///
-/// Shows the callers of all nodes and the busiest prefixes, and updates them every second until
+/// Shows the callers of all nodes and the busiest prefixes, and updates them every second until you press q or
 /// Ctrl-C. A caller is all connections with one name from one IP address. REQ, IN, OUT and REFUSED are
 /// per second. This command needs the role root, but no leader.
 ///
@@ -81,6 +82,8 @@ pub(crate) async fn run(arguments: TopArguments, globals: &Globals) -> Result<()
     tokio::select! {
         failed = updates => failed,
         stopped = interrupted() => stopped,
+        // In a pipeline, the keyboard belongs to a pager.
+        () = quit_pressed(), if Output::escaping().is_terminal() => Ok(()),
     }
 }
 

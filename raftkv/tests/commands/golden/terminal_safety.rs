@@ -47,3 +47,38 @@ async fn deleting_an_empty_prefix_asks_first_on_a_terminal() {
     assert!(on_terminal(&cluster, &["del", "--prefix", "", "--yes"]).ended().success());
     assert_eq!(cluster.sh("raftkv-cli put size 7 > /dev/null; raftkv-cli del --prefix ''"), "1");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_terminal_asks_before_a_value_is_emptied_or_an_empty_export_replaces_a_file() {
+    let cluster = Cluster::start(1).await;
+    cluster.sh("raftkv-cli put color green; echo old > export");
+    let file = cluster.path("export");
+    for (answer, code, value, is_kept) in [("\r", 1, "green", true), ("y\r", 0, "", false)] {
+        let mut edit = cluster.cli_at(&cluster.endpoints());
+        edit.args(["edit", "color"]).env("VISUAL", "truncate -s 0").env("TMPDIR", cluster.path(""));
+        let export = on_terminal(&cluster, &["export", "--prefix", "absent/", file.to_str().unwrap()]);
+        for (mut terminal, question) in
+            [(Terminal::start(&edit), "The new value is empty"), (export, "No key was found")]
+        {
+            terminal.shows(question);
+            terminal.press(answer);
+            assert_eq!(terminal.ended().code(), Some(code), "{question}: {answer:?}");
+        }
+        assert_eq!(cluster.sh("raftkv-cli get color"), value);
+        assert_eq!(cluster.sh("cat export") == "old", is_kept);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn q_ends_top_and_a_lock_takes_one_line_of_a_narrow_terminal() {
+    let cluster = Cluster::start(1).await;
+    let mut top = on_terminal(&cluster, &["top"]);
+    top.shows("CALLER");
+    top.press("q");
+    assert!(top.ended().success());
+
+    let _holder = cluster.spawn("raftkv-cli lock jobs/nightly/report-for-the-finance-team", "lock.log");
+    cluster.until("raftkv-cli locks | grep jobs").await;
+    let (_, screen) = Terminal::start(&cluster.command("stty cols 80; raftkv-cli locks")).whole_screen();
+    assert!(screen.lines().count() == 2 && screen.lines().all(|line| line.chars().count() <= 80), "{screen}");
+}
