@@ -88,7 +88,7 @@ lint: toolchain ## Check formatting, lints, rustdoc, dependencies, scripts and w
 	@scripts/setup lints page
 	npm --prefix raftkv/tests/page run check --silent
 	cargo fmt --all --check
-	shellcheck .ci/run scripts/{chart,check-packages,demo-tour,fuzz,image,licenses,optimize,package,setup} \
+	shellcheck .ci/run scripts/{chart,check-packages,check-programs,demo-tour,fuzz,image,licenses,optimize,package,setup} \
 		scripts/{test,test-conformance,test-judge,test-robustness} testbed/world/guest/{init,install}
 	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache --config 'src = []' scripts/bench-faults scripts/check-api scripts/manual docs/examples raftkv/tests/deployment/containers raftkv/tests/ecosystem
 	$(TOOLS)/python-lints/bin/mypy --strict --scripts-are-modules --cache-dir /dev/null scripts/bench-faults scripts/check-api scripts/manual docs/examples

@@ -53,6 +53,13 @@ jobs:
           go-version: stable
           cache: false
       - run: make tarball OPTIMIZED=1
+      - name: Start the programs of the package and of the tarball
+        run: |
+          mkdir /tmp/deb /tmp/tarball
+          dpkg-deb --extract dist/*.deb /tmp/deb
+          tar -xf dist/*.tar.gz -C /tmp/tarball
+          scripts/check-programs /tmp/deb/usr/bin
+          scripts/check-programs "$(dirname "$(find /tmp/tarball -type f -name raftkv-cli -executable)")"
       - uses: actions/upload-artifact@v4
         with:
           name: packages-${{ matrix.runner }}
@@ -89,8 +96,39 @@ jobs:
           path: dist/raftkv-image.tar
           if-no-files-found: error
 
+  start:
+    needs: [package, image]
+    strategy:
+      matrix:
+        include:
+          - { architecture: amd64, runner: ubuntu-24.04 }
+          - { architecture: arm64, runner: ubuntu-24.04-arm }
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: "{image-${{ matrix.architecture }},packages-${{ matrix.runner }}}"
+          merge-multiple: true
+          path: dist
+      - name: Start the image
+        run: |
+          docker load --input dist/raftkv-image.tar
+          docker run --detach --name raftkv localhost/raftkv:latest
+          timeout 60 sh -c 'until docker exec raftkv raftkv-cli put greeting hello; do sleep 1; done'
+          test "$(docker exec raftkv raftkv-cli get greeting)" = hello
+      - name: Start the tarball on a rebuild of RHEL 9
+        run: |
+          mkdir tarball
+          tar -xf dist/*.tar.gz -C tarball
+          docker run --rm --volume "$PWD:/work" --workdir /work rockylinux:9 \
+            scripts/check-programs "$(dirname "$(find tarball -type f -name raftkv-cli -executable)")"
+
   publish:
-    needs: [advisories, ci, package, image]
+    needs: [advisories, ci, start]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:

@@ -4,3 +4,4 @@ mod container_host;
 mod deploy;
 mod helm_chart;
 mod monitoring;
+mod symbols;
