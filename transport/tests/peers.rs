@@ -216,16 +216,16 @@ async fn links_follow_the_members_while_they_run() {
     assert!(first.is_connected(NodeId(2)), "the others stay");
 }
 
-/// Returns an IPv6 loopback address with a port that was free a moment ago. `None` on a machine
-/// without IPv6.
-fn free_ipv6_port() -> Option<SocketAddr> {
-    std::net::UdpSocket::bind("[::1]:0").ok()?.local_addr().ok()
+/// Returns an IPv6 loopback address with a port that was free a moment ago.
+fn free_ipv6_port() -> SocketAddr {
+    std::net::UdpSocket::bind("[::1]:0").unwrap().local_addr().unwrap()
 }
 
 /// A cluster that listens on IPv4 adds a member whose name has only IPv6 addresses.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs ipv6: make test-all"]
 async fn a_node_that_listens_on_ipv4_dials_a_peer_on_ipv6() {
-    let Some(two) = free_ipv6_port() else { return };
+    let two = free_ipv6_port();
     let authority = authority("main");
     let [one] = free_ports();
     let (first, _) = start(&authority, 1, one, &[(2, two)], Setup::default());
@@ -236,8 +236,9 @@ async fn a_node_that_listens_on_ipv4_dials_a_peer_on_ipv6() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs ipv6: make test-all"]
 async fn a_node_that_listens_everywhere_has_peers_on_both_address_families() {
-    let Some(three) = free_ipv6_port() else { return };
+    let three = free_ipv6_port();
     let logs = crate::common::Logs::capture().await;
     let authority = authority("main");
     let [one, two] = free_ports();
