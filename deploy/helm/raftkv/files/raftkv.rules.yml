@@ -238,7 +238,7 @@ groups:
           summary: The verdict reports {{ $labels.kind }}{{ with $labels.member }} for node {{ . }}{{ end }}.
           description: >-
             The cluster still works. `raftkv-cli status` shows the cause and the next step. Do not restart a damaged node.
-            See "A running node finds damage" in docs/operations/troubleshooting.md.
+            See "Kinds of problems" in docs/operations/monitoring.md.
 
       - alert: RaftkvNearLimit
         expr: max by (job, member) (raftkv_health_problem{kind="near_limit"})
