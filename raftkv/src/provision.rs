@@ -320,8 +320,9 @@ fn admin_env(endpoints: &[&str]) -> String {
     };
     let endpoints: Vec<String> = endpoints.iter().map(escaped).collect();
     format!(
-        "# Source this file: . admin/env (in bash; in other shells, cd to its folder first: . ./env)\n\
-         RAFTKV_ADMIN=\"$(cd \"$(dirname \"${{BASH_SOURCE:-./env}}\")\" && pwd)\"\n\
+        "# Source this file: . admin/env (in bash and zsh; in other shells, cd to its folder first: . ./env)\n\
+         RAFTKV_ADMIN=\"${{BASH_SOURCE:-${{ZSH_VERSION:+$0}}}}\"\n\
+         RAFTKV_ADMIN=\"$(cd \"$(dirname \"${{RAFTKV_ADMIN:-./env}}\")\" >/dev/null && pwd)\"\n\
          if [ -f \"$RAFTKV_ADMIN/client.key\" ]; then\n\
          \x20   export RAFTKV_ENDPOINTS=\"{}\"\n\
          \x20   export RAFTKV_CA=\"$RAFTKV_ADMIN/ca.crt\"\n\

@@ -1,5 +1,6 @@
-//! The commands that run a node in a container (`docs/operations/containers.md`).
+//! The commands that run a node in a container (`docs/operations/containers.md`), or for development.
 
+mod development;
 mod growth;
 mod host;
 pub(crate) mod kubernetes;

@@ -23,13 +23,24 @@ container, a node that was created without --node follows the container's host n
 If several nodes are given, they must share the directory, and each runs the node that is named
 after its host name. This is meant for containers on one machine.
 
+With --dev, the node listens only on loopback, where programs need no certificate. Every user of
+this machine then has full access, but web pages have none.
+
 Example:
+  raftkv run --dev
   raftkv run --dir kv
   raftkv run --dir kv --node n1=10.0.0.1:7420")]
 pub(crate) struct Arguments {
     /// The directory for the certificates, the configuration and the data
-    #[arg(long)]
-    dir: PathBuf,
+    #[arg(long, required_unless_present = "dev")]
+    dir: Option<PathBuf>,
+    /// Serve HTTP and etcd's API without TLS at 127.0.0.1:2379, and keep the data only with --dir
+    #[arg(long, conflicts_with_all = ["nodes", "cluster", "api_names", "endpoints"])]
+    dev: bool,
+    /// With --dev, use this port instead of 2379
+    #[arg(long, requires = "dev", conflicts_with_all = ["nodes", "cluster", "api_names", "endpoints"])]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
+    port: Option<u16>,
     /// A node's name and advertised address, as for `raftkv init` [default: n1, with the host name and
     /// port 7420]
     #[arg(long = "node", value_name = "NAME=HOST[:PORT]")]
@@ -42,10 +53,13 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let dir = &arguments.dir;
     check_environment().map_err(|error| Failure::new(USAGE, error))?;
-    let own =
-        create_with_others(arguments).and_then(|()| own_directory(dir)).map_err(|error| Failure::new(USAGE, error))?;
+    let Some(dir) = arguments.dir.as_deref().filter(|_| !arguments.dev) else {
+        return super::development::run(arguments.dir.as_deref(), arguments.port);
+    };
+    let own = create_with_others(dir, arguments)
+        .and_then(|()| own_directory(dir))
+        .map_err(|error| Failure::new(USAGE, error))?;
     let node = NodeArguments { dir: Some(own.clone()), config: None, data_dir: None };
     super::later_run::check_options(dir, &node, &arguments.nodes, arguments.cluster.as_ref(), &arguments.entrance)?;
     let admin = quoted(&dir.join("admin"));
@@ -68,19 +82,19 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 
 /// The nodes that share a directory start at the same time. One of them gets the directory's lock and
 /// writes the files, and the attempts of the others fail until it has finished.
-fn create_with_others(arguments: &Arguments) -> anyhow::Result<()> {
+fn create_with_others(dir: &Path, arguments: &Arguments) -> anyhow::Result<()> {
     const ATTEMPTS_MAX: usize = 4;
     for _ in 1..ATTEMPTS_MAX {
-        if create_once(arguments).is_ok() {
+        if create_once(dir, arguments).is_ok() {
             return Ok(());
         }
         // The next attempt reports a directory that cannot be opened.
-        let _waited = File::open(&arguments.dir).and_then(|dir| dir.lock());
+        let _waited = File::open(dir).and_then(|dir| dir.lock());
     }
-    create_once(arguments)
+    create_once(dir, arguments)
 }
 
-fn create_once(Arguments { dir, nodes, cluster, entrance }: &Arguments) -> anyhow::Result<()> {
+fn create_once(dir: &Path, Arguments { nodes, cluster, entrance, .. }: &Arguments) -> anyhow::Result<()> {
     fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     if !node_names(dir)?.is_empty() && !dir.join(transport::UNFINISHED).exists() {
         return Ok(());

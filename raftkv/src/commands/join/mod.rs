@@ -31,6 +31,7 @@ const KEYS: [&str; 2] = ["node.key", "api.key"];
 /// The configuration directory of the Debian package. Its node is started by systemd.
 const PACKAGED: &str = "/etc/raftkv";
 const PACKAGED_DATA: &str = "/var/lib/raftkv";
+const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(clap::Args)]
@@ -87,6 +88,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         );
     }
     super::init::warn_about_missing_api_names(&arguments.api_names, &node.load()?);
+    warn_of_two_voters(&node.load()?, &invitation);
     if dir == Path::new(PACKAGED) {
         tell("Start it: systemctl enable --now raftkv");
     } else if arguments.no_start {
@@ -96,6 +98,18 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         return start::run_node(&node);
     }
     Ok(())
+}
+
+/// The node has joined already, so a cluster that does not respond now is not an error.
+fn warn_of_two_voters(config: &raftkv::Configuration, invitation: &Invitation) {
+    let list = async {
+        let client = super::node::client(config, invitation.endpoints.clone()).ok()?;
+        tokio::time::timeout(LIST_TIMEOUT, client.member_list()).await.ok()?.ok()
+    };
+    let members = runtime().ok().and_then(|runtime| runtime.block_on(list)).unwrap_or_default();
+    if members.iter().filter(|member| member.kind == "voter" && member.id != config.node.id).count() == 1 {
+        tell("warning: the cluster will have two voters, so writes stop if either of them fails; add a third node");
+    }
 }
 
 /// Returns the last line of the configuration, which distinguishes this node from an earlier node
