@@ -159,7 +159,7 @@ fn other_title(title: &[u8]) -> ReadError {
         [0x1f, 0x8b, ..] | [0x28, 0xb5, ..] | [0xfd, b'7', ..] => "it is compressed: unpack it first",
         // The first page of a bbolt database.
         [0, 0, .., 0xed, 0xda] => {
-            "it is an etcd snapshot: restore it with `etcdutl snapshot restore`, start that etcd, and then run `raftkv-cli migrate --from-etcd`"
+            "it is an etcd snapshot: pass it to `raftkv restore` as a regular file without encryption"
         }
         _ if title.starts_with(b"-----BEGIN AGE") => {
             "the file is encrypted and ASCII-armored: use `age --decrypt` first"

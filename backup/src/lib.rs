@@ -3,12 +3,15 @@
 //! A node uses [`Source`] to turn a RocksDB checkpoint of its state into the header and blocks of a
 //! snapshot file. [`Reader`] verifies and unpacks a snapshot file. This crate treats the contents
 //! of the checkpoint as opaque, so the command-line client does not need RocksDB.
+//!
+//! The module `etcd` reads the snapshots of etcd, for `raftkv restore` and `raftkv-cli migrate`.
 
 #![forbid(unsafe_code)]
 
 mod changes;
 mod encryption;
 mod error;
+mod etcd;
 mod etcd_trailer;
 mod format;
 mod lineage;
@@ -25,6 +28,9 @@ pub use source::Source;
 #[doc(hidden)]
 pub mod internal {
     pub use crate::changes::{SEALED_BYTES_MAX, seal, unseal};
+    pub use crate::etcd::{
+        EtcdAccess, EtcdChange, EtcdChanges, EtcdError, EtcdLease, EtcdLocation, EtcdPermission, EtcdSnapshot, EtcdUser,
+    };
     pub use crate::etcd_trailer::EtcdTrailer;
     pub use crate::lineage::Lineage;
 }

@@ -10,6 +10,7 @@
 pub mod authorities;
 pub mod backups;
 pub mod commands;
+pub mod etcd_snapshots;
 pub mod frames;
 pub mod imports;
 pub mod log_records;

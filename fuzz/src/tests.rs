@@ -76,6 +76,11 @@ fn mutated_backups_are_read_or_refused() {
 }
 
 #[test]
+fn mutated_etcd_snapshots_are_read_or_refused() {
+    check_mutations(crate::etcd_snapshots::samples(), crate::etcd_snapshots::check);
+}
+
+#[test]
 fn mutated_receipts_are_read_or_refused() {
     check_mutations(crate::receipts::samples(), crate::receipts::check);
 }

@@ -4,3 +4,4 @@
 pub mod cut_over;
 pub mod fence;
 pub mod notes;
+pub mod passwords;

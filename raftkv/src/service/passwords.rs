@@ -4,10 +4,14 @@
 //! milliseconds, in order to slow down guessing. Only a few hashes are therefore computed at a
 //! time, and the others wait. A request is rejected if [`WAITING_MAX`] passwords are already
 //! waiting or being hashed.
+//!
+//! A password that was taken over from etcd has a bcrypt hash until it is set again. Its check waits
+//! for the same turns, and the cost of such a hash is bounded.
 
 use super::sharing::background;
 use super::sharing::pressure::{MEASURE_INTERVAL, Pressure};
 use argon2::{Argon2, Params, PasswordHasher, PasswordVerifier};
+use protocol::internal::migration::passwords::bcrypt_of;
 use protocol::internal::sharing::{Account, PASSWORD_HASH_BYTES, Resource};
 use replica::internal::requests::{Refused, error};
 use std::sync::Arc;
@@ -56,7 +60,9 @@ impl Passwords {
     where
         F: FnOnce(Result<bool, Refused>) + Send + 'static,
     {
-        let check = move |password: &[u8]| match hash {
+        let check = move |password: &[u8]| match &hash {
+            // As in etcd, only the first 72 bytes of the password count.
+            Some(hash) if let Some(hash) = bcrypt_of(hash) => Ok(bcrypt::verify(password, hash).unwrap_or(false)),
             Some(hash) => Ok(hasher().verify_password(password, hash.as_str()).is_ok()),
             None => hasher().hash_password(password).map(|_| false),
         };
@@ -109,6 +115,7 @@ fn hasher() -> Argon2<'static> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use protocol::internal::migration::passwords::stored_form;
     use protocol::internal::sharing::{Ledger, Plan};
     use tokio::sync::oneshot;
 
@@ -134,6 +141,23 @@ mod tests {
         assert!(!is_right(&passwords, "Secret", Some(&hash)).await && !is_right(&passwords, "secret", None).await);
         assert!(!is_right(&passwords, "secret", Some(&"nonsense".to_owned())).await);
         assert_eq!(hashed(&passwords, "").await.unwrap_err().code(), ErrorCode::Invalid);
+    }
+
+    #[tokio::test]
+    async fn a_bcrypt_hash_is_verified_unless_it_would_take_too_long() {
+        let passwords = Passwords::new(Ledger::new(Plan::of(1 << 30), ()).account(None).clone(), Pressure::new(None));
+        let bcrypt = |password: &str| {
+            let hash = bcrypt::hash_with_salt(password, 4, [7; 16]).unwrap();
+            stored_form(&hash.format_for_version(bcrypt::Version::TwoA), 1).unwrap()
+        };
+        let hash = bcrypt("secret");
+        assert!(is_right(&passwords, "secret", Some(&hash)).await);
+        assert!(!is_right(&passwords, "Secret", Some(&hash)).await);
+        // With this cost, the check would take days.
+        assert!(!is_right(&passwords, "secret", Some(&hash.replace("$04$", "$31$"))).await);
+        let long = bcrypt(&"x".repeat(72));
+        assert!(is_right(&passwords, &"x".repeat(100), Some(&long)).await);
+        assert!(!is_right(&passwords, &"x".repeat(71), Some(&long)).await);
     }
 
     #[tokio::test]

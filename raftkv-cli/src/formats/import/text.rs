@@ -23,7 +23,7 @@ const UNSUPPORTED_FILE_TYPES: [(&[u8], &str, &str); 7] = [
     (
         b"\0\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\xed\xda\x0c\xed",
         "an etcd snapshot or database",
-        "restore it with `etcdutl snapshot restore`, start that etcd, and run `raftkv-cli migrate --from-etcd ENDPOINT`",
+        "raftkv restore FILE, which creates a new cluster from a snapshot of etcd",
     ),
     (b"\x1f\x8b", "a gzip file", "gzip -dc FILE | raftkv-cli import"),
     (b"\x28\xb5\x2f\xfd", "a zstd file", "zstd -dc FILE | raftkv-cli import"),

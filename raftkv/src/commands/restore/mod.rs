@@ -1,18 +1,20 @@
-//! `raftkv restore`: creates the files of a new cluster from a backup.
+//! `raftkv restore`: creates the files of a new cluster from a backup, or from a snapshot of etcd.
 //!
 //! Every node receives the same state, and an empty log that starts after that state. As with
 //! `init`, no file appears in the output directory until all files are complete.
 
+mod etcd;
 pub(super) mod new_start;
 mod old_ca;
 mod point_in_time;
 mod source;
 
-use super::init::BootstrapArguments;
+use super::init::{BootstrapArguments, limit_history};
 use super::{Failure, runtime, tell};
 use anyhow::{Context, anyhow};
 use backup::Contents;
 use client::internal::formats::counted;
+use etcd::EtcdSource;
 use indicatif::{ProgressBar, ProgressFinish};
 use new_start::NewStartArguments;
 use old_ca::OldCa;
@@ -52,10 +54,12 @@ const RECORD: &str = "restored.txt";
 Example:
   raftkv restore backup.snapshot --dir out --node n1=10.0.0.1 --node n2=10.0.0.2 --node n3=10.0.0.3
   raftkv restore backup.snapshot --ca-dir old/ca --dir out --node n1=10.0.0.1
-  raftkv restore s3://backups/raftkv --at 14:05 --dir out --node n1=10.0.0.1")]
+  raftkv restore s3://backups/raftkv --at 14:05 --dir out --node n1=10.0.0.1
+  raftkv restore etcd-snapshot.db --dir out --node n1=10.0.0.1")]
 pub(crate) struct Arguments {
-    /// A file from `raftkv backup`, `raftkv-cli snapshot save`, or `etcdctl snapshot save` against a
-    /// raftkv node. For a directory or s3://BUCKET/PREFIX, the newest backup in it, with all its changes
+    /// A file from `raftkv backup`, `raftkv-cli snapshot save`, or `etcdctl snapshot save` against
+    /// raftkv or etcd 3.4 to 3.7. For a directory or s3://BUCKET/PREFIX, the newest backup in it, with all
+    /// its changes
     file: PathBuf,
     #[command(flatten)]
     selection: Selection,
@@ -86,6 +90,9 @@ struct Prepared {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let (file, BootstrapArguments { dir: out, nodes, .. }) = (&arguments.file, &arguments.founding);
+    if EtcdSource::is_at(file) {
+        return from_etcd(arguments);
+    }
     let runtime = file.to_string_lossy().starts_with("s3://").then(runtime).transpose()?;
     let _context = runtime.as_ref().map(tokio::runtime::Runtime::enter);
     let source = Source::choose(file, &arguments.selection)?;
@@ -109,13 +116,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let old_addresses: Vec<String> = settings.members.iter().map(|member| member.client.clone()).collect();
     founding.cluster = ClusterConfig { id: cluster.clone(), ..settings };
     let record = record(&contents, &source, arguments);
-    if NewDirectory::clean_up(out).with_context(|| format!("cannot use {}", out.display()))?
-        && pki::internal::small_file::read_to_string(out.join(RECORD)).is_ok_and(|found| found == record)
-    {
-        tell(&format!(
-            "The interrupted restore had already written all files. The restored cluster is now in {}.",
-            out.display()
-        ));
+    if finish_interrupted(out, &record)? {
         return Ok(());
     }
     let directory = old_ca.as_ref().map_or_else(|| founding.begin(out, nodes), |ca| ca.begin(&founding, out, nodes));
@@ -133,18 +134,90 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     })?;
     for (node, id) in nodes.iter().zip(ids) {
         bar.set_message(format!("writing {}", node.name));
-        let data = directory.unfinished().join(&node.name).join("data");
-        write_data(&data, &Identity { cluster: cluster.clone(), node: id }, &unpacked, prepared.position).context(
-            "nothing was restored; a restore needs disk space for one copy of the backup per node, plus one \
-                 more copy",
-        )?;
+        write_node(&directory, &node.name, &Identity { cluster: cluster.clone(), node: id }, prepared.position)?;
     }
-    fs::remove_dir_all(&unpacked)?;
-    let noted = pki::internal::atomic_file::replace(&directory.unfinished().join(RECORD), &record);
-    noted.and_then(|()| directory.finish()).with_context(|| format!("cannot create {}", out.display()))?;
+    finish(directory, out, &record)?;
     drop(bar);
     print_summary(&contents, &cluster, &prepared, arguments);
     Ok(())
+}
+
+/// A snapshot of etcd has no settings, no name and no date, so the cluster is provisioned as by `init`.
+fn from_etcd(arguments: &Arguments) -> Result<(), Failure> {
+    let Arguments { file, selection, ca_dir, trust_clock, founding: options, start } = arguments;
+    let BootstrapArguments { dir: out, nodes, .. } = options;
+    if *selection != Selection::default() || ca_dir.is_some() || *trust_clock {
+        let cause = anyhow!(
+            "{} is a snapshot of etcd, to which --at, --rev, --history, --instance-role, --identity, --ca-dir and \
+             --trust-clock do not apply; omit them",
+            file.display()
+        );
+        return Err(Failure::new(USAGE, cause));
+    }
+    let source = EtcdSource::open(file)?;
+    let record = format!("Revision {}, for{}\n", source.describe(), members(arguments));
+    if finish_interrupted(out, &record)? {
+        return Ok(());
+    }
+    let mut founding = options.founding(ClusterSettings::default());
+    limit_history(&mut founding);
+    source.raise_limits(&mut founding.cluster);
+    source.handle_signals()?;
+    let directory = founding.begin(out, nodes).map_err(|error| Failure::new(USAGE, error))?;
+    let cluster = founding.cluster.id;
+
+    let unpacked = directory.unfinished().join(UNPACKED);
+    source.unpack(&unpacked)?;
+    let bar = ProgressBar::new_spinner().with_message("checking").with_finish(ProgressFinish::AndClear);
+    bar.tick();
+    let ids = (1..).map(NodeId);
+    let prepared =
+        prepare(&unpacked, &cluster, file, start, 0, |_| Ok(Membership::new(ids.clone().take(nodes.len()))))?;
+    for (node, id) in nodes.iter().zip(ids) {
+        source.check_signals()?;
+        bar.set_message(format!("writing {}", node.name));
+        write_node(&directory, &node.name, &Identity { cluster: cluster.clone(), node: id }, prepared.position)?;
+    }
+    source.check_signals()?;
+    finish(directory, out, &record)?;
+    drop(bar);
+    let keys = counted(prepared.keys, "key");
+    tell(&format!(
+        "Restored {keys} from revision {}. Revisions continue from {}.",
+        source.describe(),
+        prepared.revision
+    ));
+    options.print_next_steps(&cluster);
+    tell("etcd's clients need the new CA, or the nodes need etcd's certificates: see docs/migration.md");
+    print_other_roots(&prepared);
+    Ok(())
+}
+
+/// Cleans up after a restore that was killed. Returns whether it was the same restore, and is now complete.
+fn finish_interrupted(out: &Path, record: &str) -> Result<bool, Failure> {
+    let is_same = NewDirectory::clean_up(out).with_context(|| format!("cannot use {}", out.display()))?
+        && pki::internal::small_file::read_to_string(out.join(RECORD)).is_ok_and(|found| found == record);
+    if is_same {
+        tell(&format!(
+            "The interrupted restore had already written all files. The restored cluster is now in {}.",
+            out.display()
+        ));
+    }
+    Ok(is_same)
+}
+
+fn write_node(directory: &NewDirectory, name: &str, identity: &Identity, position: LogPosition) -> anyhow::Result<()> {
+    let staging = directory.unfinished();
+    write_data(&staging.join(name).join("data"), identity, &staging.join(UNPACKED), position).context(
+        "nothing was restored; a restore needs disk space for one copy of the backup per node, plus one more copy",
+    )
+}
+
+/// Moves the files of all nodes to `out`.
+fn finish(directory: NewDirectory, out: &Path, record: &str) -> anyhow::Result<()> {
+    fs::remove_dir_all(directory.unfinished().join(UNPACKED))?;
+    let noted = pki::internal::atomic_file::replace(&directory.unfinished().join(RECORD), record);
+    noted.and_then(|()| directory.finish()).with_context(|| format!("cannot create {}", out.display()))
 }
 
 /// Creates the directory `data` in `folder` for the only node of a new cluster.
@@ -154,6 +227,39 @@ pub(super) fn as_single_node(
     identity: &Identity,
     folder: &Path,
 ) -> Result<(), Failure> {
+    let unpacked = folder.join(UNPACKED);
+    let (known, origin) = if EtcdSource::is_at(file) {
+        (0, unpack_etcd(file, secret_key, &unpacked)?)
+    } else {
+        unpack_backup(file, secret_key, identity, &unpacked)?
+    };
+    let prepared = prepare(&unpacked, &identity.cluster, file, start, known, |_| Ok(Membership::new([identity.node])))?;
+    write_data(&folder.join("data"), identity, &unpacked, prepared.position)?;
+    fs::remove_dir_all(&unpacked)?;
+    tell(&format!("Restored {} from revision {origin}.", counted(prepared.keys, "key")));
+    Ok(())
+}
+
+/// Returns a description of the state. The caller has already chosen the cluster's limits.
+fn unpack_etcd(file: &Path, secret_key: Option<&Path>, unpacked: &Path) -> Result<String, Failure> {
+    if secret_key.is_some() {
+        let cause = anyhow!("{} is a snapshot of etcd, which is not encrypted; omit the secret key", file.display());
+        return Err(Failure::new(USAGE, cause));
+    }
+    let source = EtcdSource::open(file)?;
+    for (setting, value) in source.raised_limits() {
+        tell(&format!("warning: set {} to {} for the data of this snapshot", setting.key(), setting.show(value)));
+    }
+    source.unpack(unpacked).map(|()| source.describe())
+}
+
+/// Returns the highest revision that the old cluster is known to have had, and a description of the state.
+fn unpack_backup(
+    file: &Path,
+    secret_key: Option<&Path>,
+    identity: &Identity,
+    unpacked: &Path,
+) -> Result<(u64, String), Failure> {
     let source = if file.is_dir() {
         Source::choose(file, &Selection { identity: secret_key.map(Path::to_owned), ..Selection::default() })?
     } else {
@@ -167,15 +273,9 @@ pub(super) fn as_single_node(
         );
         return Err(Failure::new(USAGE, cause));
     }
-    let unpacked = folder.join(UNPACKED);
     let known = source.known_revision();
-    let Contents { revision, created, .. } = source.unpack(&unpacked)?;
-    let prepared = prepare(&unpacked, &identity.cluster, file, start, known, |_| Ok(Membership::new([identity.node])))?;
-    write_data(&folder.join("data"), identity, &unpacked, prepared.position)?;
-    fs::remove_dir_all(&unpacked)?;
-    let keys = counted(prepared.keys, "key");
-    tell(&format!("Restored {keys} from revision {revision} of cluster {cluster}, taken {created}."));
-    Ok(())
+    let Contents { revision, created, .. } = source.unpack(unpacked)?;
+    Ok((known, format!("{revision} of cluster {cluster}, taken {created}")))
 }
 
 /// Returns the contents of the file [`RECORD`].
@@ -184,8 +284,7 @@ fn record(
     source: &Source<'_>,
     arguments: &Arguments,
 ) -> String {
-    let nodes = arguments.founding.nodes.iter();
-    let members: String = nodes.map(|it| format!(" {}={}:{}", it.name, it.host, it.port)).collect();
+    let members = members(arguments);
     let ca = if arguments.ca_dir.is_some() { ", with the old CA" } else { "" };
     let changes = if let Source::Point(point) = source {
         format!(" with its changes until {}", point.describe())
@@ -193,6 +292,10 @@ fn record(
         String::new()
     };
     format!("Revision {revision} of cluster {cluster}, taken {created}{changes}, for{members}{ca}\n")
+}
+
+fn members(arguments: &Arguments) -> String {
+    arguments.founding.nodes.iter().map(|it| format!(" {}={}:{}", it.name, it.host, it.port)).collect()
 }
 
 fn print_summary(contents: &Contents, cluster: &str, prepared: &Prepared, arguments: &Arguments) {
@@ -218,6 +321,10 @@ fn print_summary(contents: &Contents, cluster: &str, prepared: &Prepared, argume
     if prepared.was_audited {
         tell("Auditing is disabled in the restored cluster. To enable it: raftkv-cli audit enable");
     }
+    print_other_roots(prepared);
+}
+
+fn print_other_roots(prepared: &Prepared) {
     if !prepared.other_roots.is_empty() {
         tell(&format!(
             "Access control is enabled, and the user admin does not have the role root. These users have the role root: {}",

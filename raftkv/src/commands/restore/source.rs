@@ -9,7 +9,7 @@ use backup::{Contents, ReadError, Reader};
 use replica::internal::exit::{CORRUPTION, OTHER, USAGE};
 use std::path::{Path, PathBuf};
 
-#[derive(Default, clap::Args)]
+#[derive(Default, PartialEq, clap::Args)]
 pub(super) struct Selection {
     /// Restore the cluster as it was at this time, from the files of `raftkv backup --follow`: 10m,
     /// "2 hours ago", 14:05, "2026-12-29 14:05", or RFC 3339

@@ -1,0 +1,55 @@
+//! Gives the new state the users, roles and passwords of etcd.
+
+use super::steps::Steps;
+use crate::commands::Failure;
+use backup::internal::{EtcdAccess, EtcdPermission};
+use protocol::internal::formats::printable;
+use protocol::internal::migration::notes::{BARRED, SET};
+use protocol::internal::migration::passwords::{BCRYPT_COST_MAX, stored_form};
+use storage::internal::{AccessChange, AccessRow, Command, MigrationCommand, Permission, Role, User};
+use storage::state::ROOT;
+
+/// The user of the certificate that a restore creates.
+const ADMIN: &str = "admin";
+
+/// Returns notes for the operator.
+pub(super) fn restore(access: &EtcdAccess, steps: &mut Steps) -> Result<Vec<String>, Failure> {
+    let mut rows = Vec::new();
+    let mut notes = Vec::new();
+    for (name, permissions) in &access.roles {
+        let mut permissions: Vec<Permission> = permissions.iter().map(permission).collect();
+        permissions.sort_by(|one, other| (&one.start, &one.end).cmp(&(&other.start, &other.end)));
+        rows.push(AccessRow::Role(name.clone(), Some(Role { permissions })));
+    }
+    let mut locked_out = Vec::new();
+    for (name, user) in &access.users {
+        let password = user.password_hash.as_ref().and_then(|hash| stored_form(hash, rand::random()));
+        if password.is_none() && user.password_hash.is_some() {
+            locked_out.push(printable(name.as_bytes(), 64));
+        }
+        rows.push(AccessRow::User(name.clone(), Some(User { password, roles: user.roles.iter().cloned().collect() })));
+    }
+    if !locked_out.is_empty() {
+        notes.push(format!(
+            "warning: the passwords of these users are not restored, because they have no bcrypt hash with a cost of at \
+             most {BCRYPT_COST_MAX}: {}. To set them: raftkv-cli user password NAME",
+            locked_out.join(", ")
+        ));
+    }
+    if access.is_enabled && !access.users.contains_key(ADMIN) {
+        rows.push(AccessRow::User(ADMIN.to_owned(), Some(User { password: None, roles: [ROOT.to_owned()].into() })));
+        // etcd's CA may have issued a certificate with this name, which had no rights there.
+        let barred = [BARRED, ADMIN].concat();
+        steps.require(&Command::Migrate(MigrationCommand::ChangeNotes(vec![(barred.as_bytes(), SET)])))?;
+        notes.push(format!("Access control is enabled, as in etcd. The user {ADMIN} was added, with the role {ROOT}."));
+    }
+    if access.is_enabled || !rows.is_empty() {
+        steps.require(&Command::ChangeAccess(AccessChange { seen: 0, is_on: access.is_enabled, rows }))?;
+    }
+    Ok(notes)
+}
+
+fn permission(granted: &EtcdPermission) -> Permission {
+    let EtcdPermission { start, end, read, write, .. } = granted;
+    Permission { start: start.clone().into(), end: end.clone().map(Into::into), read: *read, write: *write }
+}
