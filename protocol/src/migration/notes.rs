@@ -10,5 +10,8 @@ pub const BARRED: &str = "barred/";
 pub const COPIED: &str = "copied/";
 /// The prefix for each user whose password etcd has accepted. The value is the ID of that password.
 pub const VERIFIED: &str = "verified/";
+/// The prefix for each user whose password, or lack of one, was taken from a snapshot of etcd. The value
+/// is the ID of that password or zero, followed by etcd's auth revision in that snapshot.
+pub const HASHED: &str = "hashed/";
 /// The value of a note that only needs to exist.
 pub const SET: &[u8] = b"1";

@@ -1,4 +1,4 @@
-//! Reads the users and roles of etcd. Its API does not reveal passwords.
+//! Reads the users and roles of etcd. Only a snapshot has their passwords (`migrate/passwords.rs`).
 
 use super::Etcd;
 use super::connection::{has_no_access_control, is_denied};
@@ -23,7 +23,7 @@ const CALLS_MAX: usize = 32;
 pub(super) struct AccessStatus {
     pub(super) is_enabled: bool,
     /// Increases with each change of users and roles. Version 3.4 does not report it.
-    revision: Option<u64>,
+    pub(super) revision: Option<u64>,
 }
 
 /// The users and roles of etcd.

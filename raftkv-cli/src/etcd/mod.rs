@@ -7,6 +7,7 @@
 //! | `pairs`, `changes` | reads key-value pairs, and watches them |
 //! | `feed` | reads all changes in order, for both `migrate` and `copy_in` |
 //! | `access` | reads users and roles |
+//! | `snapshot` | reads the password hashes from a snapshot |
 //! | `migrate` | copies keys with their revisions, and cuts over |
 //! | `copy_in` | writes etcd's keys to this cluster as new revisions, and follows etcd's changes |
 //! | `leases` | keeps the leases of `copy_in` in sync with etcd |
@@ -24,6 +25,7 @@ mod feed;
 mod leases;
 pub(crate) mod migrate;
 mod pairs;
+mod snapshot;
 
 pub(crate) use connection::Etcd;
 

@@ -10,6 +10,7 @@ use protocol::internal::control::{self, request::Kind as Control};
 use protocol::internal::maintenance::{MaintenanceRequest, REQUEST_BYTES_MAX, unsupported};
 use protocol::internal::operations::{self, LogPart, request::Kind as Operate};
 use raft::{LogRange, NodeId, RepairId};
+use replica::internal::access::Permissions;
 use replica::internal::driver::Input;
 use replica::internal::requests::ReadLevel;
 use replica::internal::{history, undo};
@@ -103,6 +104,11 @@ impl Maintenance {
                 self.settings.clone(),
             )
             .encode_to_vec());
+        }
+        if let Control::CopyPassword(password) = &request {
+            let sender = Permissions::of(ticket.admitted.requester());
+            let reply = replica::internal::control::copy_password(&**self.executor.service.host(), &sender, password);
+            return Ok(reply.await?.encode_to_vec());
         }
         let reply = replica::internal::control::execute(&self.executor.service, &request).await?;
         self.has_controlled.notify_one();

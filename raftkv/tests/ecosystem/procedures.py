@@ -55,8 +55,10 @@ def check_access(deployment):
 
 
 def set_passwords(shell, options):
-    """Runs step 3 of the manual."""
-    words = shell.words(f"exec {manual.block('--follow')}")
+    """Runs step 3 of the manual on a machine that cannot store etcd's snapshot."""
+    without_snapshot = "env TMPDIR=/missing"
+    cut_over = f"{without_snapshot} {manual.block('--cut-over')}"
+    words = shell.words(f"exec {without_snapshot} {manual.block('--follow')}")
     follower = Process("follow", *words, input=f"{manual.ROOT_PASSWORD}\n")
     eventually("the users", lambda: "app" in shell.run("raftkv-cli user list").split())
     command = manual.block("user password")
@@ -65,9 +67,9 @@ def set_passwords(shell, options):
     follower.assert_running()
     follower.send_signal(signal.SIGINT)
     follower.wait(DEADLINE_SECONDS)
-    assert_fails(shell.attempt(manual.block("--cut-over") + options), "password")
+    assert_fails(shell.attempt(cut_over + options), "password")
     shell.run(command, input="app-secret")
-    assert_fails(shell.attempt(manual.block("--cut-over")), "password")
+    assert_fails(shell.attempt(cut_over), "password")
 
 
 def export_to_new_etcd(deployment):

@@ -140,6 +140,7 @@ fn of_control(request: &Control) -> Operation {
         Control::ChangePriority(_) => Operation::SetPriority,
         Control::ChangeQuotas(_) => Operation::ChangeQuotas,
         Control::ForgetResponses(_) => Operation::ForgetResponses,
+        Control::CopyPassword(_) => Operation::SetPassword,
         Control::Claim(_) => Operation::StartMigration,
         Control::Step(step) if matches!(step.kind, Some(step::Kind::Finish(_))) => Operation::FinishMigration,
         Control::Step(_) | Control::ChangeNotes(_) => Operation::Migrate,

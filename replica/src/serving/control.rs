@@ -1,6 +1,8 @@
 //! Executes the requests about alarms, settings, quotas and the migration from etcd (`protocol/proto/control.proto`).
 //! The gate has checked the sender's permission on a current state.
 
+pub use super::access_change::copy_password;
+
 use super::requests::control_reply;
 use super::service::{Service, ServiceHost, write_refused};
 use crate::consensus::driver::{Input, SettingsEdit, SettingsRefusal, WriteOutcome, WriteRefusal, WriteRequest};

@@ -29,7 +29,7 @@ const COPY_OPTIONS: [&str; 9] = [
 
 /// Move a running etcd into this cluster, with its revisions
 ///
-/// Copies keys, leases, users, roles and history into an empty cluster. Each key keeps its revisions,
+/// Copies keys, leases, users, roles, passwords and history into an empty cluster. Each key keeps its revisions,
 /// its version and its lease, so programs can continue without a restart. The cluster refuses writes until the migration has finished.
 ///
 /// The command starts with a preflight report, and exits with code 8 if the report has an error. It

@@ -6,7 +6,7 @@
 //! | `preflight` | the report on what does not fit or needs attention |
 //! | `scope`, `source` | what is migrated, and from which members |
 //! | `destination` | sends the steps to this cluster |
-//! | `users`, `passwords` | copy users and roles, and verify passwords |
+//! | `users`, `passwords` | copy users, roles and passwords |
 //! | `copy`, `transfer`, `leases` | copy the keys and the leases, and follow etcd's changes |
 //! | `verify` | compares both sides |
 //! | `cut_over` | fences etcd, and opens this cluster |
@@ -202,7 +202,8 @@ async fn prepare(client: &Client, etcd: &Etcd, plan: &Plan, preflight: Preflight
         print_stderr("following etcd's changes; to finish the migration, run this command with --cut-over");
     }
     loop {
-        if transfer.follow_during(access.is_outdated(etcd)).await?? {
+        let is_last_chance = matches!(plan.goal, Goal::CutOver { .. }) && passwords::can_change_unnoticed(&access);
+        if is_last_chance || transfer.follow_during(access.is_outdated(etcd)).await?? {
             access = transfer.follow_during(users::copy(client, owner, etcd, guards)).await??;
         }
         if !is_following {

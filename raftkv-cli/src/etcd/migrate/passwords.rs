@@ -1,20 +1,124 @@
-//! Verifies passwords by logging in to etcd, which does not reveal them.
+//! Copies etcd's password hashes from a snapshot (`docs/decisions/0046-etcd-snapshots.md`). If there is no
+//! snapshot, the operator enters each password, which is verified by logging in to etcd.
 //!
-//! A note records the ID of each verified password. A password that is set in any other way gets
-//! another ID, so it counts as unverified again.
+//! A note records the ID of each password that was copied or verified. A password that is set in any other
+//! way gets another ID, so it counts as unverified again.
 
-use super::destination::{Notes, change_notes};
+use super::destination::{Notes, change_notes, check_owner, send};
 use super::{Plan, source};
 use crate::etcd::access::Access;
 use crate::etcd::connection::{describe, has_no_access_control};
-use crate::etcd::{Etcd, EtcdOptions, format_names};
+use crate::etcd::{Etcd, EtcdOptions, format_count, format_names, snapshot};
 use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
-use client::internal::admin::control::Phase;
-use client::internal::migration::notes::{COPIED, VERIFIED};
-use client::{AccessChange, Client};
+use backup::internal::EtcdAccess;
+use client::internal::admin::control::{CopiedPassword, Phase, request};
+use client::internal::migration::notes::{COPIED, HASHED, VERIFIED};
+use client::internal::migration::passwords::{BCRYPT_COST_MAX, FORMAT_WITH_BCRYPT, stored_form};
+use client::{AccessChange, Client, Error};
 use etcd_api::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use std::time::Duration;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Gives the users who were just copied their passwords, as far as that is possible without the operator.
+/// `own` is the operator's user.
+pub(super) async fn copy(client: &Client, owner: u64, etcd: &Etcd, access: &Access, own: &str) -> Result<(), Failure> {
+    // Without access control in etcd, anybody could have set the password of a user with the operator's name.
+    let names: Vec<&str> = users(access).filter(|name| access.status.is_enabled || *name != own).collect();
+    let notes = Notes::read(client).await?;
+    let is_current = |name: &&str| {
+        access.status.revision.is_some_and(|revision| {
+            notes.get(HASHED, name) == Some(&hashed_note(notes.password_id(name), revision)[..])
+        })
+    };
+    if !names.iter().all(is_current) {
+        // The old notes go first, because the passwords that they vouch for may have changed in etcd.
+        check_owner(client, owner).await?;
+        let old = notes.names().filter(|name| name.starts_with(HASHED));
+        change_notes(client, old.map(|name| (name.clone(), Vec::new()))).await?;
+        if need_snapshot(access, etcd) {
+            let obstacle = match snapshot::read_access(etcd, access.status.revision.unwrap_or(0)).await {
+                Ok(hashes) => copy_hashes(client, owner, &hashes, &names).await?,
+                Err(cause) => Some(cause),
+            };
+            if let Some(cause) = obstacle {
+                print_stderr(&format!(
+                    "warning: passwords were not copied, because {cause}; set them with `raftkv-cli user password NAME`"
+                ));
+            }
+        }
+    }
+    if let Some((name, password)) = etcd.user()
+        && !Notes::read(client).await?.has(HASHED, name)
+    {
+        check_owner(client, owner).await?;
+        set(client, name, password).await?;
+    }
+    Ok(())
+}
+
+/// Whether etcd has a user whose password this process does not know.
+pub(super) fn need_snapshot(access: &Access, etcd: &Etcd) -> bool {
+    users(access).any(|name| etcd.user().is_none_or(|(login, _)| login != name))
+}
+
+/// Whether only another snapshot would reveal a new password. etcd 3.4 does not report its auth revision.
+pub(super) fn can_change_unnoticed(access: &Access) -> bool {
+    access.status.is_enabled && access.status.revision.is_none() && access.definitions.is_some()
+}
+
+fn users(access: &Access) -> impl Iterator<Item = &str> {
+    access.definitions.iter().flat_map(|it| it.users.keys()).map(String::as_str)
+}
+
+/// Returns the reason if this cluster cannot store the hashes.
+async fn copy_hashes(
+    client: &Client,
+    owner: u64,
+    hashes: &EtcdAccess,
+    names: &[&str],
+) -> Result<Option<String>, Failure> {
+    let mut notes = Vec::new();
+    let mut unusable = Vec::new();
+    let mut count = 0;
+    // A user who is missing from the snapshot has just been deleted, which the next check for changes finds.
+    for (name, user) in names.iter().filter_map(|name| Some((*name, hashes.users.get(*name)?))) {
+        let hash = user.password_hash.as_ref().and_then(|hash| stored_form(hash, rand::random()));
+        if hash.is_none() && user.password_hash.is_some() {
+            unusable.push(name);
+            continue;
+        }
+        // The nodes compute the ID in the same way. Reading it back could yield the ID of a later password.
+        let id = hash.as_ref().map(|hash| xxh3_64(hash.as_bytes()));
+        let request = request::Kind::CopyPassword(CopiedPassword { owner, user: name.to_owned(), hash });
+        let reply = match client.control(request.clone()).await {
+            Ok(reply) => reply,
+            Err(Error::Unsupported { .. }) => {
+                return Ok(Some(format!("not every member of this cluster supports format {FORMAT_WITH_BCRYPT}")));
+            }
+            Err(_) => send(client, request).await?,
+        };
+        if reply.succeeded {
+            notes.push(([HASHED, name].concat(), hashed_note(id, hashes.revision)));
+            count += u64::from(id.is_some());
+        }
+    }
+    check_owner(client, owner).await?;
+    change_notes(client, notes).await?;
+    print_stderr(&format!("copied {} from a snapshot of etcd", format_count(count, "password")));
+    if !unusable.is_empty() {
+        print_stderr(&format!(
+            "warning: these users have no bcrypt hash with a cost of at most {BCRYPT_COST_MAX}, so set their passwords \
+             with `raftkv-cli user password NAME`: {}",
+            format_names(&unusable)
+        ));
+    }
+    Ok(None)
+}
+
+fn hashed_note(password_id: Option<u64>, auth_revision: u64) -> Vec<u8> {
+    [password_id.unwrap_or(0), auth_revision].map(u64::to_be_bytes).concat()
+}
 
 /// Verifies and sets the password of a user whom an unfinished migration has copied. Returns `false`
 /// without a change for any other user, and if etcd cannot verify the password.
@@ -53,7 +157,7 @@ async fn connect(notes: &Notes, timeout: Duration) -> Result<Etcd, Failure> {
 }
 
 /// Sets a password that etcd has accepted.
-pub(super) async fn set(client: &Client, name: &str, password: &str) -> Result<(), Failure> {
+async fn set(client: &Client, name: &str, password: &str) -> Result<(), Failure> {
     client
         .change_access(AccessChange::SetPassword { user: name.to_owned(), password: Some(password.to_owned()) })
         .await?;
@@ -62,7 +166,9 @@ pub(super) async fn set(client: &Client, name: &str, password: &str) -> Result<(
 }
 
 fn is_verified(notes: &Notes, name: &str) -> bool {
-    notes.password_id(name).is_some_and(|id| notes.get(VERIFIED, name) == Some(&id.to_be_bytes()))
+    let id = notes.password_id(name);
+    id.is_some_and(|id| notes.get(VERIFIED, name) == Some(&id.to_be_bytes()))
+        || notes.get(HASHED, name).is_some_and(|note| note.starts_with(&id.unwrap_or(0).to_be_bytes()))
 }
 
 /// Returns the users who could be locked out, or whose password here may differ from that in etcd.
@@ -71,8 +177,7 @@ pub(super) fn unverified<'a>(access: &'a Access, notes: &Notes, etcd: &Etcd, pla
         let needs_none = plan.certificate_users.iter().any(|it| it == name) && notes.password_id(name).is_none();
         needs_none || is_verified(notes, name) || etcd.user().is_some_and(|(login, _)| login == name)
     };
-    let users = access.definitions.iter().filter(|_| access.status.is_enabled).flat_map(|it| it.users.keys());
-    users.map(String::as_str).filter(|name| !is_settled(name)).collect()
+    users(access).filter(|name| access.status.is_enabled && !is_settled(name)).collect()
 }
 
 /// Refuses a cut-over that would lock out the programs that log in with a password.

@@ -21,7 +21,7 @@ pub(super) struct Guards {
     pub(super) login_needs_certificate: bool,
 }
 
-/// Copies users and roles, and enables access control if etcd has it. Returns what was copied.
+/// Copies users, roles and passwords, and enables access control if etcd has it. Returns what was copied.
 ///
 /// The cluster does not tie these changes to the migration's `owner`. Each of them is therefore preceded
 /// by a check, so that a process that has stalled does not undo the work of its successor.
@@ -64,10 +64,7 @@ pub(super) async fn copy(client: &Client, owner: u64, etcd: &Etcd, guards: Guard
     for change in changes.concat() {
         apply(change).await?;
     }
-    if let Some((name, password)) = etcd.user() {
-        check_owner(client, owner).await?;
-        passwords::set(client, name, password).await?;
-    }
+    passwords::copy(client, owner, etcd, &access, &own.own_name).await?;
     Ok(access)
 }
 

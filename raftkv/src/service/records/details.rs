@@ -31,6 +31,7 @@ pub(super) fn describe(intent: Intent<'_>, has_writes: bool) -> Option<Value> {
         }
         Intent::Request(Request::AccessChange(request)) => access_change(request.change.as_ref()?),
         Intent::Control(Control::RaiseAlarm(alarm) | Control::DisarmAlarm(alarm)) => json!({ "alarm": alarm.kind }),
+        Intent::Control(Control::CopyPassword(password)) => json!({ "name": password.user }),
         Intent::Control(Control::Revoke(revocation)) => json!({ "subject": revocation.subject }),
         Intent::Control(Control::ChangeSetting(change)) => {
             let setting = Setting::from_id(change.id);

@@ -88,6 +88,8 @@ impl TakeOver {
         let mut command = self.cluster.cli_at(&self.cluster.endpoints());
         command.args(["migrate", "--from-etcd", &self.endpoint, "--etcd-user=root:secret", "--cut-over"]);
         command.args(["--etcd-ca=ca.crt", "--etcd-cert=admin.crt", "--etcd-key=admin.key"]).current_dir(&self.folder);
+        // The snapshot cannot be stored, so the passwords must be entered.
+        command.env("TMPDIR", self.folder.path().join("missing"));
         command
             .args(["--stop-etcd", &format!("kill -9 {}", self.etcd.id())])
             .args(options.split_whitespace())

@@ -8,6 +8,7 @@ mod listeners;
 mod plain_etcd;
 mod real_etcd;
 mod revisions;
+mod snapshots;
 
 use crate::common::{Cluster, eventually, stderr};
 use crate::undo::following::{restore, until_backed_up};

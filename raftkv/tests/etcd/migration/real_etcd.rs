@@ -158,8 +158,8 @@ async fn users_move_over_and_the_fence_stops_deletes_and_the_expiry_of_leases() 
     let (etcd, cluster) = (GuardedEtcd::start().await, Cluster::start(1).await);
     let line = "migrate --cut-over --etcd-user root:secret";
     let warnings = ["have no password here: ann", "set api.etcd_transaction_operations_max", "set tls.api_cert"];
-    assert_says(&etcd.cli(&cluster, line).output().unwrap(), 8, &warnings);
-    cluster.sh("echo hers | raftkv-cli user password ann");
+    let without_snapshot = etcd.cli(&cluster, line).env("TMPDIR", cluster.path("missing")).output().unwrap();
+    assert_says(&without_snapshot, 8, &warnings);
     assert!(etcd.as_root("role grant-permission app write app/own").status.success());
     let lease = etcd.put_leased("app/leased", 10);
     assert_says(&etcd.cli(&cluster, line).output().unwrap(), 0, &["same values, revisions, versions and leases"]);

@@ -3,7 +3,10 @@
 //! The change is computed from the newest users and roles (`requests/access.rs`), and is computed
 //! again if they are changed before it is applied.
 
+mod copied_password;
 mod credentials;
+
+pub use copied_password::copy_password;
 
 use crate::consensus::driver::{Input, WriteOutcome, WriteRefusal, WriteRequest};
 use crate::serving::access::Permissions;

@@ -37,6 +37,9 @@ impl RequestLimits {
             Kind::ChangeSetting(_) | Kind::ChangePriority(_) | Kind::ChangeQuotas(_) => {
                 return Err(error(ErrorCode::Internal, "only the driver can create the command that changes settings"));
             }
+            Kind::CopyPassword(_) => {
+                return Err(error(ErrorCode::Internal, "the command that sets a password must name its sender"));
+            }
             Kind::ForgetResponses(_) => Command::History(HistoryCommand::ForgetResponses),
             Kind::RaiseAlarm(raised) => Command::SetAlarm { alarm: alarm(raised)?, is_active: true },
             Kind::DisarmAlarm(disarmed) => Command::SetAlarm { alarm: alarm(disarmed)?, is_active: false },

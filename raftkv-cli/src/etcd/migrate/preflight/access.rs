@@ -5,11 +5,12 @@ use crate::etcd::access::{Access, Definitions};
 use crate::etcd::dial::has_common_name;
 use crate::etcd::migrate::destination::Notes;
 use crate::etcd::migrate::{Goal, Plan, passwords, users};
-use crate::etcd::{Etcd, format_count, format_names};
+use crate::etcd::{Etcd, format_count, format_names, snapshot};
 use crate::failure::Failure;
 use client::internal::access_limits::{BYTES_MAX, NAME_BYTES_MAX, ROLE_PERMISSIONS_MAX, ROW_BYTES, USER_ROLES_MAX};
 use client::internal::admin::control::NodeSettings;
 use client::internal::migration::notes::COPIED;
+use client::internal::migration::passwords::FORMAT_WITH_BCRYPT;
 use client::{Client, Permission};
 
 /// An upper bound on the size of a stored password.
@@ -60,13 +61,7 @@ impl Preflight {
         if !unknown.is_empty() {
             self.error(format!("--certificate-users names users that etcd does not have: {}", format_names(&unknown)));
         }
-        let names = passwords::unverified(&access, notes, etcd, plan);
-        if !names.is_empty() {
-            self.warning(format!(
-                "etcd does not reveal passwords; after the copy, set them again with `raftkv-cli user password NAME` for: {}",
-                format_names(&names)
-            ));
-        }
+        self.check_passwords(etcd, plan, nodes, notes, &access).await;
         let mut extra = client.users().await?;
         if access.status.is_enabled && !own.enabled && extra.iter().any(|it| it.name == own.own_name && it.has_password)
         {
@@ -83,6 +78,27 @@ impl Preflight {
             self.warning(format!("{text} unless you need them"));
         }
         Ok(())
+    }
+
+    /// Finds out whether the passwords can be taken from a snapshot.
+    async fn check_passwords(&mut self, etcd: &Etcd, plan: &Plan, nodes: &[Node], notes: &Notes, access: &Access) {
+        if !access.status.is_enabled || !passwords::need_snapshot(access, etcd) {
+            return;
+        }
+        let available = match names_of(nodes, |it| it.format_max < FORMAT_WITH_BCRYPT) {
+            Some(names) => Err(format!("format {FORMAT_WITH_BCRYPT} is not supported by {names}")),
+            None => snapshot::probe(etcd).await,
+        };
+        let names = passwords::unverified(access, notes, etcd, plan);
+        match available {
+            Ok(()) if access.status.revision.is_some() => self.ok("passwords are copied from a snapshot of etcd"),
+            Ok(()) => self.warning("passwords are copied from a snapshot of etcd, but this version of etcd does not report changes of them; change no password while the cut-over runs"),
+            Err(_) if names.is_empty() => {}
+            Err(cause) => self.warning(format!(
+                "passwords cannot be copied, because {cause}; after the copy, set them again with `raftkv-cli user password NAME` for: {}",
+                format_names(&names)
+            )),
+        }
     }
 
     /// Finds out what etcd does with client certificates, and chooses the same for this cluster.

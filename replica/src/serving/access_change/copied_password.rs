@@ -1,0 +1,56 @@
+//! Gives a user the password hash that the user has in etcd (`docs/decisions/0046-etcd-snapshots.md`).
+
+use crate::consensus::driver::WriteOutcome;
+use crate::serving::access::Permissions;
+use crate::serving::control::{refused, write};
+use crate::serving::refusal::Refusal;
+use crate::serving::requests::control_reply;
+use crate::serving::service::ServiceHost;
+use protocol::internal::control as wire;
+use protocol::internal::migration::passwords::{BCRYPT_COST_MAX, FORMAT_WITH_BCRYPT, bcrypt_of};
+use protocol::proto::client::ErrorCode;
+use storage::internal::{AccessChange, AccessRow, Command, EncodedCommand, Outcome, User};
+use storage::state::Access;
+
+/// Sets the hash, unless the user does not exist or the sender does not own an unfinished migration.
+/// This node must be the leader.
+///
+/// # Errors
+/// When the sender lacks the role `root`, when the hash is not usable, or when the change was not applied.
+pub async fn copy_password(
+    host: &impl ServiceHost,
+    sender: &Permissions,
+    request: &wire::CopiedPassword,
+) -> Result<wire::Reply, Refusal> {
+    loop {
+        let reader = host.state().reader();
+        sender.check(&reader, Access::may_govern)?;
+        check(request, host.state().format())?;
+        let access = reader.access();
+        let is_owner = reader.restrictions().migration.as_ref().is_some_and(|it| it.owner == request.owner);
+        let Some(user) = access.user(&request.user).filter(|_| is_owner && reader.is_migrating()) else {
+            return Ok(control_reply(&reader, false, 0));
+        };
+        let row = AccessRow::User(request.user.clone(), Some(User { password: request.hash.clone(), ..user.clone() }));
+        let change = AccessChange { seen: access.revision(), is_on: access.is_on(), rows: vec![row] };
+        let command = sender.sign(EncodedCommand::of(&Command::ChangeAccess(change), None));
+        let WriteOutcome { index, outcome, .. } = write(host, command).await.map_err(|it| refused(host, &it))?;
+        if !matches!(outcome, Outcome::AccessOutdated { .. }) {
+            let succeeded = matches!(outcome, Outcome::AccessChanged { .. });
+            return Ok(control_reply(&host.state().reader(), succeeded, index.0));
+        }
+    }
+}
+
+fn check(request: &wire::CopiedPassword, format: u32) -> Result<(), Refusal> {
+    if format < FORMAT_WITH_BCRYPT {
+        let cause = format!("etcd's password hashes need format {FORMAT_WITH_BCRYPT}, which not every member supports");
+        return Err(Refusal::new(ErrorCode::Unsupported, cause));
+    }
+    if request.hash.as_deref().is_some_and(|hash| bcrypt_of(hash).is_none()) {
+        let cause =
+            format!("the hash of a copied password must be a bcrypt hash with a cost of at most {BCRYPT_COST_MAX}");
+        return Err(Refusal::new(ErrorCode::Invalid, cause));
+    }
+    Ok(())
+}
