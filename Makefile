@@ -85,13 +85,14 @@ help: ## List the targets
 check: lint instructions ## Run `make lint` and `make instructions`
 
 lint: toolchain ## Check formatting, lints, rustdoc, dependencies, scripts and workflows
-	@scripts/setup lints page
+	@scripts/setup lints page python-library
 	npm --prefix raftkv/tests/page run check --silent
 	cargo fmt --all --check
 	shellcheck .ci/run scripts/{chart,check-packages,check-programs,demo-tour,fuzz,image,licenses,optimize,package,setup} \
 		scripts/{test,test-conformance,test-judge,test-robustness} testbed/world/guest/{init,install}
 	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache --config 'src = []' scripts/bench-faults scripts/check-api scripts/manual docs/examples raftkv/tests/deployment/containers raftkv/tests/ecosystem
-	$(TOOLS)/python-lints/bin/mypy --strict --scripts-are-modules --cache-dir /dev/null scripts/bench-faults scripts/check-api scripts/manual docs/examples
+	$(TOOLS)/python-lints/bin/mypy --strict --scripts-are-modules --cache-dir /dev/null --python-executable $(TOOLS)/python-library/bin/python \
+		scripts/bench-faults scripts/check-api scripts/manual docs/examples
 	$(TOOLS)/actionlint/bin/actionlint .github/workflows/*.yml
 	$(TOOLS)/cargo-deny/bin/cargo-deny --locked check licenses bans sources
 	cargo clippy --locked --workspace --all-targets --features raftkv-fuzz/libfuzzer -- -D warnings

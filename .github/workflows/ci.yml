@@ -36,6 +36,12 @@ jobs:
         with:
           go-version: stable
           cache: false
+      - name: Install Node.js, which runs an example of the manual
+        uses: actions/setup-node@v4
+        with:
+          node-version: 20
+      - name: Install Java and Maven, which run an example of the manual
+        run: apt-get update && apt-get install --yes --no-install-recommends default-jdk-headless maven
       - name: Install micromamba, which provides SeaweedFS, cargo-deny and actionlint
         uses: mamba-org/setup-micromamba@v2
         with:

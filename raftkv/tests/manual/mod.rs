@@ -2,6 +2,7 @@
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "most kinds of Markdown events do not matter here")]
 
+mod libraries;
 mod links;
 mod outside_ca;
 mod reference;

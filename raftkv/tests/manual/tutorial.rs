@@ -63,12 +63,6 @@ async fn the_go_program_prints_what_the_tutorial_shows() {
     assert_prints_the_results("cd go; gofmt -l .; go vet .; go run .").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs python3: make test-all"]
-async fn the_python_program_prints_what_the_tutorial_shows() {
-    assert_prints_the_results("python3 tutorial.py").await;
-}
-
 #[test]
 fn the_excerpt_is_taken_from_the_rust_program() {
     let unindented = |code: &str| code.lines().map(str::trim).collect::<Vec<_>>().join("\n");
