@@ -1,5 +1,5 @@
 //! The rows of `history`, which hold a superseded record or refer to it
-//! (`docs/decisions/0030-history-in-revision-order.md`).
+//! (`docs/decisions/0003-mvcc-layout.md`).
 //!
 //! Superseded records become dead in the order of their revisions, but `history` is ordered by key, so
 //! RocksDB has to rewrite that table again and again. From format 7 on, all but the smallest records
