@@ -1,8 +1,6 @@
 //! The `raftkv` binary: the server, and the commands with which an operator manages it.
 
 mod commands;
-#[cfg(all(target_os = "linux", target_env = "gnu"))]
-mod old_glibc;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::io::Write;

@@ -31,7 +31,6 @@ mod ndjson;
 mod nested;
 mod pair;
 mod properties;
-mod rows;
 mod text;
 
 use crate::failure::{Code, Failure};

@@ -59,7 +59,7 @@ impl EtcdApi {
 
     pub(super) fn members(&self) -> Vec<Member> {
         let restrictions = self.ticket.state().reader().restrictions();
-        let listeners = &self.diagnostics.local_node.listeners;
+        let listeners = self.ticket.listeners();
         let is_migrated = restrictions.phase() == Some(MigrationPhase::Finished);
         // A node with no further listener cannot have taken over, and the other members are assumed to be like it.
         let source =

@@ -4,6 +4,8 @@ pub(crate) mod log_filter;
 pub(crate) mod watchdog;
 
 mod allocator;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+mod old_glibc;
 
 use super::Failure;
 use super::node::NodeArguments;

@@ -5,6 +5,7 @@ use crate::clock::wall_clock_ms;
 use crate::node::status::NodeStatus;
 use crate::service::executor::{Executor, Outcome};
 use crate::service::host::ServerHost;
+use crate::service::listeners::Listeners;
 use prost::Message;
 use protocol::internal::control::{self, request::Kind as Control};
 use protocol::internal::formats::printable;
@@ -163,6 +164,10 @@ impl Ticket {
 
     pub(crate) fn members(&self) -> &Members {
         &self.executor.node.members
+    }
+
+    pub(crate) fn listeners(&self) -> &Listeners {
+        &self.executor.node.listeners
     }
 
     pub(crate) fn settings(&self) -> Settings {

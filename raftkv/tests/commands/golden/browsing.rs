@@ -223,7 +223,7 @@ async fn an_env_export_does_not_bring_back_a_revoked_token() {
     cluster.run("del --prefix .raftkv/tokens/");
     cluster.run(&format!("import {file}"));
     assert_eq!(cluster.sh("raftkv-cli token list"), "");
-    assert_eq!(fs::read_to_string(file).unwrap(), "A='1'\n");
+    assert_eq!(fs::read_to_string(file).unwrap(), "A=1\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -79,6 +79,6 @@ async fn q_ends_top_and_a_lock_takes_one_line_of_a_narrow_terminal() {
 
     let _holder = cluster.spawn("raftkv-cli lock jobs/nightly/report-for-the-finance-team", "lock.log");
     cluster.until("raftkv-cli locks | grep jobs").await;
-    let (_, screen) = Terminal::start(&cluster.command("stty cols 80; raftkv-cli locks")).whole_screen();
+    let (_, screen) = Terminal::start(&cluster.command("stty cols 80 rows 24; raftkv-cli locks")).whole_screen();
     assert!(screen.lines().count() == 2 && screen.lines().all(|line| line.chars().count() <= 80), "{screen}");
 }

@@ -18,9 +18,11 @@
 //! If a row has `yes` in the column `escaped`, one leading apostrophe is removed from each of its cells.
 //! `export` adds these apostrophes for spreadsheets.
 
+mod rows;
+
 use super::pair::{Fields, Pair};
-use super::rows::{Dialect, Row, Rows};
 use super::{HEADER_LINES, PairSink, Problem, Summary, excerpt};
+use rows::{Dialect, Row, Rows};
 use std::collections::BTreeSet;
 use std::io::BufRead;
 

@@ -4,7 +4,7 @@
 //! parsers silently repair an unclosed quote or text after a closing quote, and they collect a cell
 //! of any size. This reader reports all three cases, because each repair changes a value.
 
-use super::{Problem, TEXT_BYTES_MAX};
+use crate::formats::import::{Problem, TEXT_BYTES_MAX};
 use std::io::BufRead;
 
 /// The maximum number of cells in a row, which is the width of a spreadsheet.
