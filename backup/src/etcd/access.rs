@@ -136,8 +136,7 @@ impl Permission {
             [0] => None,
             _ => Some(self.range_end),
         };
-        // The key `\0` is etcd's first key, so an unbounded range from there means all keys.
-        let start = if end.is_none() && self.key == [0] { Vec::new() } else { self.key };
+        let start = self.key;
         let allows_anything = (read || write) && end.as_ref().is_none_or(|end| start < *end);
         allows_anything.then_some(EtcdPermission { start, end, read, write })
     }
