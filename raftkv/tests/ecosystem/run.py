@@ -22,6 +22,7 @@ import pages
 import procedures
 import programs
 import runbooks
+import snapshots
 import torture
 import variables
 from machines import remove_control_groups
@@ -37,6 +38,8 @@ SUITES = {
         "access": procedures.access,
         "variables": variables.variables,
         "recovery": procedures.recovery,
+        "snapshots": snapshots.each_version,
+        "kubernetes-snapshot": snapshots.kubernetes,
         "torture": torture.one_round,
     },
     "runbooks": runbooks.SCENARIOS,
