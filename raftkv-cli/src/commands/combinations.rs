@@ -8,8 +8,16 @@ use clap::{Arg, Command, CommandFactory};
 /// For each argument that selects a mode, all arguments that the command accepts with it. A new option
 /// must either be read in that mode and be added here, or conflict with the mode.
 const MODES: &[(&str, &str, &str)] = &[
-    ("import", "FILE|-", "--leased --encoding --format --dry-run --prefix --add-prefix"),
-    ("import", "--dry-run", "FILE|- --leased --encoding --format --prefix --add-prefix"),
+    (
+        "import",
+        "FILE|-",
+        "--leased --encoding --format --flatten --key-column --value-column --variables --dry-run --prefix --add-prefix",
+    ),
+    (
+        "import",
+        "--dry-run",
+        "FILE|- --leased --encoding --format --flatten --key-column --value-column --variables --prefix --add-prefix",
+    ),
     ("import", "--from-etcd", "--follow --prune --prefix --etcd-ca --etcd-cert --etcd-key --etcd-user"),
     ("export", "FILE|-", "--prefix --strip-prefix --format --rev --at --level --at-least-rev"),
     ("export", "--to-etcd", "--prefix --etcd-ca --etcd-cert --etcd-key --etcd-user"),
@@ -22,8 +30,8 @@ const MODES: &[(&str, &str, &str)] = &[
     (
         "migrate",
         "--follow",
-        "--from-etcd --dry-run --prefix --history-revisions --allow-open --certificate-users --allow-missing-passwords \
-         --etcd-ca --etcd-cert --etcd-key --etcd-user",
+        "--from-etcd --dry-run --prefix --history-revisions --allow-open --allow-unserved --etcd-config --certificate-users \
+         --allow-missing-passwords --etcd-ca --etcd-cert --etcd-key --etcd-user",
     ),
     ("scan", "--count", "--prefix --from --to --rev --at --level --at-least-rev"),
     ("watch", "--exec", "KEY --prefix --range --from-rev --at --initial --only --count"),

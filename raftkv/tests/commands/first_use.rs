@@ -19,7 +19,11 @@ async fn with_node(place: &Cluster, options: &str, work: impl FnOnce(&str)) {
     let variables = format!("env TMPDIR={}", place.path("tmp").display());
     let mut node = place.spawn(&format!("{variables} raftkv run --dev {options}"), "dev.log");
     let read = || fs::read_to_string(place.path("dev.log")).ok().filter(|text| text.contains("Ctrl-C"));
-    work(&eventually("the greeting", async || read()).await);
+    let greeting = eventually("the greeting", || {
+        assert!(node.0.try_wait().unwrap().is_none(), "{}", fs::read_to_string(place.path("dev.log")).unwrap());
+        std::future::ready(read())
+    });
+    work(&greeting.await);
     kill_process(Pid::from_child(&node.0), Signal::TERM).unwrap();
     assert!(node.0.wait().unwrap().success(), "{}", read().unwrap());
 }

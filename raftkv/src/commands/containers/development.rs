@@ -55,14 +55,17 @@ pub(super) fn run(dir: Option<&Path>, port: Option<u16>) -> Result<(), Failure> 
 fn prepare(folder: &Path, path: &Path, port: Option<u16>) -> anyhow::Result<()> {
     let is_new = !path.exists() || folder.join(transport::UNFINISHED).exists();
     if is_new {
-        let port = port.unwrap_or(ETCD_PORT);
-        TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
-            anyhow!(
-                "cannot listen on 127.0.0.1:{port}: {error}; stop etcd or the other node, or choose a port with --port"
-            )
-        })?;
-        let is_usual_free = is_free_run_of_three(NATIVE_PORT) && !(NATIVE_PORT..NATIVE_PORT + 3).contains(&port);
-        let native = if is_usual_free { NATIVE_PORT } else { free_runs_of_three(1).context("cannot choose ports")?[0] };
+        let native = match port {
+            Some(port) => port + 1,
+            None if is_free_run_of_three(NATIVE_PORT) => NATIVE_PORT,
+            None => free_runs_of_three(1).context("cannot choose ports")?[0],
+        };
+        // The ports never change afterwards, so they are checked before anything is written.
+        for port in [port.unwrap_or(ETCD_PORT), native, native + 1] {
+            TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
+                anyhow!("cannot listen on 127.0.0.1:{port}: {error}; stop etcd or the other node, or choose a port with --port")
+            })?;
+        }
         let mut founding = Founding::new(&random_cluster_id(), ClusterSettings::default());
         limit_history(&mut founding);
         founding.write(folder, &[NodeSpec { name: NAME.to_owned(), host: "127.0.0.1".to_owned(), port: native }])?;
