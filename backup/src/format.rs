@@ -161,6 +161,7 @@ fn other_title(title: &[u8]) -> ReadError {
         [0, 0, .., 0xed, 0xda] => {
             "it is an etcd snapshot: pass it to `raftkv restore` as a regular file without encryption"
         }
+        [0, 0, 0, 0, ..] => "if it is a snapshot of etcd, its beginning is damaged or missing; copy it again",
         _ if title.starts_with(b"-----BEGIN AGE") => {
             "the file is encrypted and ASCII-armored: use `age --decrypt` first"
         }

@@ -17,6 +17,9 @@ const SERIAL_BYTES_MAX: usize = 20;
 /// number, country, locality, province, street, organization, organizational unit and postal code.
 const COMPARED_ATTRIBUTES: [u8; 9] = [3, 5, 6, 7, 8, 9, 10, 11, 17];
 
+/// Stands for the issuer in a key that consists of a serial number alone.
+const ANY_ISSUER: Sha256Digest = [0; 32];
+
 /// A SHA-256 hash.
 pub type Sha256Digest = [u8; 32];
 
@@ -41,6 +44,8 @@ pub struct RevocationLists {
     digests: Vec<Sha256Digest>,
     /// The [`entry_key`] of every entry.
     entries: HashSet<Sha256Digest>,
+    /// The same with [`ANY_ISSUER`].
+    serials: HashSet<Sha256Digest>,
 }
 
 impl RevocationLists {
@@ -78,7 +83,10 @@ impl RevocationLists {
         let Some(links) = &chain.0 else {
             return Some("a certificate is malformed, so it cannot be checked against tls.crl".to_owned());
         };
-        let (position, link) = links.iter().enumerate().find(|(_, link)| self.entries.contains(&link.key))?;
+        let (position, link) = links
+            .iter()
+            .enumerate()
+            .find(|(_, link)| self.entries.contains(&link.key) || self.serials.contains(&link.key))?;
         let kind = if position == 0 { "certificate" } else { "issuing certificate" };
         Some(format!("the {kind} with serial number {} was revoked by a list in tls.crl", link.serial))
     }
@@ -89,7 +97,9 @@ impl RevocationLists {
             if entry.find_extension(&OID_X509_EXT_ISSUER).is_some() {
                 return Err(RevocationListError::Indirect);
             }
-            self.entries.insert(entry_key(&issuer, &entry.serial().to_bytes_be()));
+            let serial = entry.serial().to_bytes_be();
+            self.entries.insert(entry_key(&issuer, &serial));
+            self.serials.insert(entry_key(&ANY_ISSUER, &serial));
         }
         self.digests.push(Sha256::digest(list.as_raw()).into());
         Ok(())
@@ -117,6 +127,7 @@ pub struct Chain(Option<Vec<Link>>);
 #[derive(Debug, Clone)]
 struct Link {
     key: Sha256Digest,
+    serial_key: Sha256Digest,
     /// In hexadecimal, as OpenSSL prints it.
     serial: String,
 }
@@ -129,9 +140,22 @@ impl Chain {
             let (_, certificate) = X509Certificate::from_der(der).ok()?;
             let serial = certificate.serial.to_bytes_be();
             let key = entry_key(&name_key(certificate.issuer()), &serial);
-            Some(Link { key, serial: hex::encode_upper(&serial[..serial.len().min(SERIAL_BYTES_MAX)]) })
+            Some(Link {
+                key,
+                serial_key: entry_key(&ANY_ISSUER, &serial),
+                serial: hex::encode_upper(&serial[..serial.len().min(SERIAL_BYTES_MAX)]),
+            })
         };
         Chain(certificates.iter().map(AsRef::as_ref).map(link).collect())
+    }
+
+    /// Lets a list of any issuer revoke the holder's own certificate, because etcd compares only serial numbers.
+    #[must_use]
+    pub fn as_in_etcd(mut self) -> Chain {
+        if let Some(own) = self.0.as_mut().and_then(|links| links.first_mut()) {
+            own.key = own.serial_key;
+        }
+        self
     }
 }
 

@@ -104,7 +104,7 @@ impl Handles {
             watches: Arc::new(new_hub(&recovered.shared, memory.watch_events)),
             applied: Arc::new(AppliedEntries::new(recovered.shared.clone())),
             members,
-            listeners: Listeners::new(config),
+            listeners: Listeners::new(config, recovered.disk.clone()),
             removal,
             draining: Draining::default(),
             reporter,

@@ -4,10 +4,13 @@ use crate::config::Configuration;
 use crate::config::listeners::{Listener, api_listeners};
 use parking_lot::Mutex;
 use protocol::internal::health::Observation;
+use replica::internal::marker::Marker;
 use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use storage::wal::disk::Disk;
 use tokio::net::{TcpListener, TcpSocket};
 
 /// All clients of etcd connect at once. One that does not fit the backlog tries again after a second.
@@ -21,17 +24,23 @@ pub(crate) struct Listeners {
     own_id: u64,
     own_urls: Vec<String>,
     /// The `api.advertise_urls` of the other members, as they have last reported them.
-    urls: Mutex<BTreeMap<u64, Vec<String>>>,
+    urls: Arc<Mutex<BTreeMap<u64, Vec<String>>>>,
+    /// Keeps those URLs over a restart. The lock keeps two writes in order.
+    file: Arc<Mutex<Marker>>,
 }
 
 impl Listeners {
-    pub(crate) fn new(config: &Configuration) -> Listeners {
+    pub(crate) fn new(config: &Configuration, data_dir: Arc<dyn Disk>) -> Listeners {
+        let file = Marker::new(data_dir, "advertised-urls");
+        // The members report their URLs again, so an unreadable file does no harm.
+        let urls = file.read().ok().flatten().and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
         Listeners {
             all: api_listeners(config),
             attempts: Mutex::default(),
             own_id: config.node.id,
             own_urls: config.api.advertise_urls.clone(),
-            urls: Mutex::default(),
+            urls: Arc::new(Mutex::new(urls)),
+            file: Arc::new(Mutex::new(file)),
         }
     }
 
@@ -67,7 +76,19 @@ impl Listeners {
             let id = one.member.as_ref()?.id;
             Some((id, one.report.as_ref().map(|it| &it.advertised_urls).or(known.get(&id))?.clone()))
         });
-        *known = latest.collect();
+        let latest: BTreeMap<u64, Vec<String>> = latest.filter(|(_, urls)| !urls.is_empty()).collect();
+        if std::mem::replace(&mut *known, latest) == *known {
+            return;
+        }
+        let (urls, file) = (self.urls.clone(), self.file.clone());
+        // Nothing waits for the write, because the disk may hang.
+        tokio::task::spawn_blocking(move || {
+            let file = file.lock();
+            let text = serde_json::to_string(&*urls.lock()).expect("numbers and strings can be serialized");
+            if let Err(error) = file.write(&text) {
+                tracing::warn!(%error, "cannot record the URLs that the members advertise");
+            }
+        });
     }
 }
 

@@ -19,13 +19,24 @@ pub fn source(restrictions: &Restrictions) -> Option<Source> {
     Source::decode(restrictions.notes.get(notes::SOURCE.as_bytes())?.clone()).ok()
 }
 
-/// Returns the client URLs that a member has taken over from etcd. They belong to its address and not to its ID,
-/// so they outlast a restore or a replacement on the same machine, but a copy elsewhere does not advertise them.
+/// Returns the client URLs that a member has taken over from etcd. They belong to its machine and not to its ID,
+/// so they outlast a restore or a replacement there, but a copy elsewhere does not advertise them.
+///
+/// A replacement runs beside the old member, on another client port. So does a trial copy, but only the replacement
+/// can have the port of the URLs among its `api_ports`.
 #[must_use]
-pub fn inherited_urls(source: &Source, member: &Member) -> Option<Vec<String>> {
-    let mut successors = source.members.iter().filter_map(|it| it.successor.as_ref());
-    let found = successors.find(|it| it.client_address == member.client_address)?;
-    Some(found.client_urls.clone())
+pub fn inherited_urls(source: &Source, member: &Member, api_ports: &[u16]) -> Option<Vec<String>> {
+    let split = |address: &str| {
+        address.trim_end_matches('/').rsplit_once(':').map(|(host, port)| (host.to_owned(), port.parse().ok()))
+    };
+    let host = |address: &str| split(address).map(|(host, _)| host);
+    let is_served = |url: &String| split(url).and_then(|(_, port)| port).is_some_and(|port| api_ports.contains(&port));
+    let successors = || source.members.iter().filter_map(|it| it.successor.as_ref());
+    let found = successors().find(|it| it.client_address == member.client_address).or_else(|| {
+        successors()
+            .find(|it| host(&it.client_address) == host(&member.client_address) && it.client_urls.iter().any(is_served))
+    });
+    Some(found?.client_urls.clone())
 }
 
 /// Whether a certificate must not act as this user through its common name.
@@ -124,6 +135,29 @@ mod tests {
         let mut liveness = EtcdLiveness::default();
         let rounds = (0..).step_by(3).map(Duration::from_secs).zip(rounds);
         rounds.fold(Unchanged, |_, (now, probes)| liveness.assess(&probes.map(|probe| (&member, probe)), now))
+    }
+
+    #[test]
+    fn urls_stay_with_the_machine_but_not_with_a_copy() {
+        let urls = vec!["https://etcd1.test:2379".to_owned()];
+        let successor = protocol::internal::control::Successor {
+            id: 1,
+            client_address: "10.0.0.1:7420".to_owned(),
+            client_urls: urls.clone(),
+        };
+        let source = Source {
+            members: vec![SourceMember { successor: Some(successor), ..SourceMember::default() }],
+            ..Source::default()
+        };
+        for (address, port, inherits) in [
+            ("10.0.0.1:7420", 2379, true),
+            ("10.0.0.1:7430", 2379, true),
+            ("10.0.0.1:7430", 2479, false),
+            ("10.0.0.2:7420", 2379, false),
+        ] {
+            let member = Member { id: 4, client_address: address.to_owned(), ..Member::default() };
+            assert_eq!(inherited_urls(&source, &member, &[port]), inherits.then(|| urls.clone()), "{address} {port}");
+        }
     }
 
     #[test]

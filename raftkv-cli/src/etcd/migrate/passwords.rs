@@ -15,16 +15,24 @@ use backup::internal::EtcdAccess;
 use client::internal::admin::control::{CopiedPassword, Phase, request};
 use client::internal::migration::notes::{COPIED, HASHED, VERIFIED};
 use client::internal::migration::passwords::{BCRYPT_COST_MAX, FORMAT_WITH_BCRYPT, stored_form};
-use client::{AccessChange, Client, Error};
+use client::{AccessChange, AccessStatus, Client, Error};
 use etcd_api::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Gives the users who were just copied their passwords, as far as that is possible without the operator.
-/// `own` is the operator's user.
-pub(super) async fn copy(client: &Client, owner: u64, etcd: &Etcd, access: &Access, own: &str) -> Result<(), Failure> {
-    // Without access control in etcd, anybody could have set the password of a user with the operator's name.
-    let names: Vec<&str> = users(access).filter(|name| access.status.is_enabled || *name != own).collect();
+/// `own` describes the access control of this cluster, and the operator's user.
+pub(super) async fn copy(
+    client: &Client,
+    owner: u64,
+    etcd: &Etcd,
+    access: &Access,
+    own: &AccessStatus,
+) -> Result<(), Failure> {
+    // Without access control in etcd, anybody could have set these passwords. They must not open a cluster that has
+    // access control, or the operator's own user.
+    let is_trusted = |name: &&str| access.status.is_enabled || !own.enabled && *name != own.own_name;
+    let names: Vec<&str> = users(access).filter(is_trusted).collect();
     let notes = Notes::read(client).await?;
     let is_current = |name: &&str| {
         access.status.revision.is_some_and(|revision| {

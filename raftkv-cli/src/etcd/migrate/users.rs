@@ -64,7 +64,7 @@ pub(super) async fn copy(client: &Client, owner: u64, etcd: &Etcd, guards: Guard
     for change in changes.concat() {
         apply(change).await?;
     }
-    passwords::copy(client, owner, etcd, &access, &own.own_name).await?;
+    passwords::copy(client, owner, etcd, &access, &own).await?;
     Ok(access)
 }
 

@@ -64,12 +64,13 @@ impl EtcdApi {
         // A node with no further listener cannot have taken over, and the other members are assumed to be like it.
         let source =
             (is_migrated && listeners.all.len() > 1).then(|| source(&restrictions)).flatten().unwrap_or_default();
+        let ports: Vec<u16> = listeners.all.iter().map(|listener| listener.address.port()).collect();
         let convert = |member: &wire::Member| Member {
             id: member.id,
             name: member.name.clone(),
             peer_ur_ls: vec![format!("https://{}", member.peer_address)],
             // etcd's certificate may cover only the URLs that etcd had.
-            client_ur_ls: (listeners.urls_of(member.id).or_else(|| inherited_urls(&source, member)))
+            client_ur_ls: (listeners.urls_of(member.id).or_else(|| inherited_urls(&source, member, &ports)))
                 .unwrap_or_else(|| vec![self.default_url(member, &listeners.all, is_migrated)]),
             is_learner: member.kind == "learner",
         };

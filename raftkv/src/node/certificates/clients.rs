@@ -89,7 +89,9 @@ impl ClientCertificates {
         presented: &[CertificateDer<'_>],
         source: &Source,
     ) -> BoxFuture<'static, String> {
-        let chain = self.lists.chain(presented);
+        // A client with a certificate from etcd's CA must stay refused wherever etcd has refused it.
+        let is_foreign = || presented.first().is_some_and(|own| transport::Identity::from_certificate(own).is_err());
+        let chain = self.lists.chain(presented).map(|chain| if is_foreign() { chain.as_in_etcd() } else { chain });
         let listed = self.lists.until_listed(chain.clone());
         // Only a list can revoke the certificate of a node.
         let Some(certificate) = presented.first().and_then(|own| ClientCertificate::parse(own)) else { return listed };

@@ -208,3 +208,16 @@ async fn a_certificate_does_not_become_a_user_if_etcd_ignored_its_name() {
     assert_says(&both.ctl("root", "put k v"), 1, &["user name is empty"]);
     assert_says(&both.ctl("root", "--user root:secret put k v"), 0, &[]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: make test-all"]
+async fn an_etcd_without_access_control_supplies_no_password_to_a_cluster_that_has_it() {
+    let (etcd, cluster) = (super::plain_etcd::PlainEtcd::start("etcd").await, Cluster::start(1).await);
+    for line in ["put k v", "user add anybody:secret", "role add root", "user grant-role anybody root"] {
+        etcd.run(line);
+    }
+    cluster.sh("raftkv-cli auth enable --become-root");
+    assert_says(&super::plain_etcd::migrate(&cluster, &etcd.endpoint, "").output().unwrap(), 0, &[]);
+    let users = cluster.client().users().await.unwrap();
+    assert!(users.iter().any(|user| user.name == "anybody" && !user.has_password), "{users:?}");
+}

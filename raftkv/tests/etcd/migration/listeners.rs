@@ -56,6 +56,7 @@ async fn each_listener_has_its_own_scheme_and_every_member_knows_the_advertised_
     assert!(cluster.sh("raftkv check --dir out/n1 2>&1").contains("(api.listeners, TCP) is held by the running node"));
     let is_known = async || client_urls(&cluster, 1).await[0] == ["https://kv1.example.com:2379"];
     eventually("the other member to learn the URL", async || is_known().await.then_some(())).await;
+    cluster.until("test -s out/n2/data/advertised-urls").await;
 
     for (urls, cause) in
         [("http://10.0.0.1:2379", "insecure-http://"), ("https://[::]:9,http://127.0.0.1:9", "overlaps")]
@@ -110,7 +111,9 @@ impl TwoListeners {
                  new $name -CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:localhost
              done
              printf '[ca]\\ndefault_ca=c\\n[c]\\ndatabase=index\\ncrlnumber=number\\ndefault_md=sha256\\ndefault_crl_days=9\\n' >ca.conf; touch index; echo 01 >number
-             ca() { openssl ca -config ca.conf -cert ca.crt -keyfile ca.key \"$@\"; }
+             # etcd does not check who has issued the list.
+             new other
+             ca() { openssl ca -config ca.conf -cert other.crt -keyfile other.key \"$@\"; }
              ca -gencrl >outdated.pem; ca -revoke revoked.crt; ca -gencrl >list.pem
              openssl crl -in list.pem -outform DER -out list.der",
         );
@@ -192,18 +195,23 @@ async fn variables_listeners_and_a_revocation_list_carry_over_and_the_urls_outla
     set_urls(&mut both.cluster.nodes[0], "listeners_after_migration", &[&plain]);
     both.use_list("list.pem").await;
     assert_says(&both.migrate(&plain, "--dry-run"), 8, &["give --from-etcd an https:// endpoint"]);
+    both.cluster.sh(
+        "raftkv-cli member add absent --peer 127.0.0.1:9 --client 127.0.0.1:8 --learner --ca-dir out/ca --out absent",
+    );
+    assert_says(&both.migrate(&secure, "--dry-run"), 8, &["unknown whether that list is in effect on absent"]);
+    both.cluster.sh("raftkv-cli member remove absent");
     fs::write(both.cluster.path("stop"), format!("kill -9 {}", both.etcd.id())).unwrap();
     let migrated = both.migrate(&secure, "--cut-over --stop-etcd=sh<stop");
     assert_says(&migrated, 0, &["every node has etcd's certificate revocation list"]);
     let access = |both: &TwoListeners| ["", "client", "revoked"].map(|name| both.ctl(name, "put k v").status.success());
     assert_eq!(access(&both), [true, true, false]);
 
-    // The restored node has the same address and the same settings, but another ID.
+    // The restored node has the same machine and settings, but another ID and other ports, like a replacement.
     both.cluster.sh("raftkv-cli snapshot save backup");
     both.cluster.nodes[0].stop();
     let old = both.cluster.nodes.remove(0).config.clone();
-    let member = &old.cluster.members[0];
-    both.cluster.sh(&format!("raftkv restore backup --dir new --ca-dir out/ca --node n1={}", member.client));
+    let moved = format!("127.0.0.1:{}", free_port());
+    both.cluster.sh(&format!("raftkv restore backup --dir new --ca-dir out/ca --node n1={moved}"));
     let mut node = TestNode::at("n1", both.cluster.path("new/n1"));
     for (key, path) in [("api_cert", "server.crt"), ("api_key", "server.key"), ("api_client_ca", "ca.crt")] {
         node.set("tls", key, both.cluster.path(path).to_str().unwrap());

@@ -22,7 +22,9 @@ impl Preflight {
         known: &mut Configuration,
     ) -> Result<(), Failure> {
         let advertised = self.source.members.iter().flat_map(|member| &member.client_urls).map(String::as_str);
-        let has_url = advertised.chain(known.listen_urls().unwrap_or_default()).any(|url| url.starts_with("https://"));
+        // A member may advertise the URL of a proxy, so its own listeners decide if they are known.
+        let has_url =
+            known.listen_urls().unwrap_or_else(|| advertised.collect()).iter().any(|url| url.starts_with("https://"));
         let secure = etcd.targets().find(|it| it.has_tls());
         self.has_tls = secure.is_some() || has_url;
         self.needs_certificate = match secure {

@@ -2,11 +2,9 @@
 
 use super::configuration::{Configuration, Knowledge};
 use super::{Node, Preflight, names_of};
+use crate::etcd::Etcd;
 use crate::etcd::migrate::Plan;
-use crate::etcd::{Etcd, format_count};
 use client::internal::{revocation_list, small_file};
-use serde::Deserialize;
-use serde::de::IgnoredAny;
 
 /// Flags that have no equivalent, each with its consequence.
 const UNSUPPORTED: [(&str, &str); 2] = [
@@ -15,25 +13,13 @@ const UNSUPPORTED: [(&str, &str); 2] = [
 ];
 const GIVE_THE_FILE: &str = "give its environment file or YAML configuration with --etcd-config";
 
-/// A response of the v2 API. It has an error code if the client lacks a permission.
-#[derive(Deserialize)]
-struct V2Response {
-    node: Option<V2Node>,
-    #[serde(rename = "errorCode")]
-    error_code: Option<u64>,
-}
-
-#[derive(Deserialize)]
-struct V2Node {
-    #[serde(default)]
-    nodes: Vec<IgnoredAny>,
-}
-
 impl Preflight {
-    pub(super) async fn check_flags(&mut self, etcd: &Etcd, plan: &Plan, nodes: &[Node], known: &Configuration) {
+    pub(super) fn check_flags(&mut self, etcd: &Etcd, plan: &Plan, nodes: &[Node], known: &Configuration) {
         self.report_knowledge(etcd, plan, known);
         self.check_revocations(plan, nodes, known);
-        self.check_v2(etcd, known).await;
+        if known.serves_v2() {
+            self.warning("etcd has --enable-v2, which has no equivalent; programs that use the v2 API will fail, and its keys are not copied");
+        }
         let text = "alert rules for etcd find no metrics, unless you set api.etcd_metrics";
         self.warn_of_nodes(nodes, |it| it.api_port.is_some() && !it.has_etcd_metrics, text);
         let compacts = known.is_set("auto-compaction-retention");
@@ -73,6 +59,7 @@ impl Preflight {
             Knowledge::Partial => {
                 "etcd has settings that are neither on its command line nor in the files of --etcd-config"
             }
+            Knowledge::Hidden => "etcd shows its command line only on another listener",
             Knowledge::Nothing => "etcd does not show its command line",
         };
         let subjects = [
@@ -83,7 +70,7 @@ impl Preflight {
         ];
         let unknown: Vec<&str> = subjects.into_iter().filter(|(_, is_unknown)| *is_unknown).map(|it| it.0).collect();
         let text = format!("{reason}, so it is unknown whether it has {}; {GIVE_THE_FILE}", unknown.join(", or "));
-        if known.knowledge == Knowledge::Partial && subjects[0].1 {
+        if matches!(known.knowledge, Knowledge::Partial | Knowledge::Hidden) && subjects[0].1 {
             self.exposure(plan, &text)
         } else {
             self.warning(text)
@@ -103,23 +90,18 @@ impl Preflight {
         };
         if let Some(names) = names_of(nodes, |it| lacks_list(&it.revocation_lists)) {
             self.exposure(plan, &format!("etcd has --{flag}, but that list is not in effect on {names}, so revoked certificates would work again; set tls.crl to a copy of the file"));
+        } else if !self.unchecked.is_empty() {
+            let names = self.unchecked.join(", ");
+            self.exposure(
+                plan,
+                &format!(
+                    "etcd has --{flag}, and it is unknown whether that list is in effect on {names}; start every node"
+                ),
+            );
         } else if digests.is_some() {
             self.ok("every node has etcd's certificate revocation list");
         } else {
             self.warning(format!("etcd has --{flag}, which this command cannot read; check that tls.crl is a copy of that file on every node"));
         }
-    }
-
-    async fn check_v2(&mut self, etcd: &Etcd, known: &Configuration) {
-        let response = etcd.target().fetch_json::<V2Response>("/v2/keys/", etcd.timeout()).await;
-        let keys = match response {
-            Some(V2Response { node: Some(root), .. }) => {
-                format!("its keys ({} at the top level)", format_count(root.nodes.len() as u64, "name"))
-            }
-            Some(V2Response { error_code: Some(_), .. }) => "its keys".to_owned(),
-            _ if known.is_set("enable-v2") => "its keys".to_owned(),
-            _ => return,
-        };
-        self.warning(format!("etcd has --enable-v2, which has no equivalent; programs that use the v2 API will fail, and {keys} are not copied"));
     }
 }

@@ -38,10 +38,13 @@ impl Url {
         self.addresses.iter().any(|address| is_match(address.ip()))
     }
 
+    fn has_port(&self, port: u16) -> bool {
+        self.addresses.iter().any(|it| it.port() == port)
+    }
+
     /// Whether a listener has the port and the scheme of this URL.
     fn fits(&self, listener: &Listener) -> bool {
-        let port = address_of(listener).port();
-        self.addresses.iter().any(|it| it.port() == port) && (listener.allows_plaintext || !self.is_plaintext)
+        self.has_port(address_of(listener).port()) && (listener.allows_plaintext || !self.is_plaintext)
     }
 
     fn is_served_by(&self, listener: &Listener) -> bool {
@@ -96,6 +99,13 @@ impl Preflight {
         }
         // With fewer nodes than members, the operator has chosen to drop addresses, which has its own warning.
         let is_shrinking = taking_over.len() < self.source.members.len();
+        // In a container, etcd may be reached through other ports than those on which it listens.
+        let is_reached = |url: &Url| reached.iter().flat_map(|it| &it.addresses).any(|it| url.has_port(it.port()));
+        if !listening.is_empty() && !listening.iter().any(is_reached) {
+            let text =
+                "etcd is reached through other ports than it listens on, so check yourself that the nodes take over";
+            return self.warning(format!("{text} every address that leads to {}", format_names(&listed)));
+        }
         for url in &listening {
             if url.any(|ip| ip.is_unspecified()) || url.any(|ip| ip.is_loopback()) && !machines.contains_key(&None) {
                 machines.values().for_each(|nodes| self.check_served(plan, url, nodes));
@@ -158,7 +168,10 @@ impl Preflight {
             let is_wider = |listener: &&Listener| {
                 let own = address_of(listener).ip();
                 let includes = |ip: IpAddr| covers(ip, own) || ip.is_loopback() && own.is_loopback();
-                listener.allows_plaintext && !urls.iter().any(|url| url.is_plaintext && url.any(includes))
+                // A firewall may guard only the port on which etcd has no TLS.
+                let is_alike = |url: &&Url| url.has_port(address_of(listener).port()) || own.is_loopback();
+                listener.allows_plaintext
+                    && !urls.iter().any(|url| url.is_plaintext && url.any(includes) && is_alike(url))
             };
             let wider: Vec<&String> = settings.listeners.iter().filter(is_wider).map(|it| &it.address).collect();
             if !wider.is_empty() {

@@ -44,6 +44,8 @@ pub(crate) struct Preflight {
     /// Whether any listener of etcd uses TLS, and whether it then requires a client certificate.
     has_tls: bool,
     needs_certificate: bool,
+    /// The members of this cluster that have not reported their settings.
+    unchecked: Vec<String>,
 }
 
 /// One line of the report.
@@ -80,6 +82,7 @@ impl Preflight {
             has_fragile_fence: false,
             has_tls: false,
             needs_certificate: false,
+            unchecked: Vec::new(),
         };
         let nodes = report.check_members(client).await?;
         if report.errors() > 0 {
@@ -114,7 +117,7 @@ impl Preflight {
         report.check_access(client, etcd, plan, &nodes, &notes).await?;
         report.check_clients(etcd, plan, &nodes).await;
         report.check_listeners(etcd, plan, &nodes, &known).await;
-        report.check_flags(etcd, plan, &nodes, &known).await;
+        report.check_flags(etcd, plan, &nodes, &known);
         Ok(report)
     }
 
@@ -176,7 +179,10 @@ impl Preflight {
                     ));
                 }
                 Err(error @ Error::Permission { .. }) => return Err(error.into()),
-                Err(error) => self.warning(format!("the settings of {} were not checked: {error}", member.name)),
+                Err(error) => {
+                    self.warning(format!("the settings of {} were not checked: {error}", member.name));
+                    self.unchecked.push(member.name);
+                }
             }
         }
         if nodes.is_empty() && self.errors() == 0 {

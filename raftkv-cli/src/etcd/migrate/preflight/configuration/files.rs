@@ -1,6 +1,7 @@
 //! Reads the files of `--etcd-config`: variables as systemd, a shell or Docker reads them, or etcd's YAML.
 
 use super::{Values, flag_of, parse_flags};
+use crate::etcd::format_names;
 use crate::failure::Failure;
 use crate::process::source::encoding_of;
 use encoding_rs::UTF_8;
@@ -25,17 +26,22 @@ pub(crate) enum ConfigurationFile {
 impl ConfigurationFile {
     /// Reads the files that the operator has given.
     pub(crate) fn read_all(paths: &[impl AsRef<Path>]) -> Result<Vec<ConfigurationFile>, Failure> {
-        let files = paths.iter().map(|path| ConfigurationFile::read(path.as_ref())).collect::<Result<Vec<_>, _>>()?;
-        if let [ConfigurationFile::Variables(values)] = &files[..]
-            && let Some(other) = values.get("EnvironmentFile")
+        let read = paths.iter().map(|path| ConfigurationFile::read(path.as_ref())).collect::<Result<Vec<_>, _>>()?;
+        let (files, included): (Vec<ConfigurationFile>, Vec<Vec<String>>) = read.into_iter().unzip();
+        let included = included.concat();
+        // The copies may have other names, so they can only be counted.
+        if files.iter().filter(|file| matches!(file, ConfigurationFile::Variables(_))).count() <= included.len()
+            && !included.is_empty()
         {
-            let cause = format!("{} takes further variables from {other}", paths[0].as_ref().display());
-            return Err(Failure::usage(cause).with_next("give that file too, with another --etcd-config"));
+            let cause = format!("the files of --etcd-config take further variables from {}", format_names(&included));
+            let next = "give each of those files with another --etcd-config; for a file that does not exist, give one with only a comment";
+            return Err(Failure::usage(cause).with_next(next));
         }
         Ok(files)
     }
 
-    pub(super) fn read(path: &Path) -> Result<ConfigurationFile, Failure> {
+    /// Also returns the paths of the files that this file includes.
+    pub(super) fn read(path: &Path) -> Result<(ConfigurationFile, Vec<String>), Failure> {
         let bytes = client::internal::small_file::read(path).map_err(|cause| Failure::named_file(path, &cause))?;
         ConfigurationFile::parse(&bytes).map_err(|cause| {
             Failure::usage(format!("{} is not a configuration of etcd: {cause}", path.display()))
@@ -43,31 +49,42 @@ impl ConfigurationFile {
         })
     }
 
-    fn parse(bytes: &[u8]) -> Result<ConfigurationFile, String> {
+    fn parse(bytes: &[u8]) -> Result<(ConfigurationFile, Vec<String>), String> {
         let (encoding, mark_bytes) = encoding_of(bytes, None).unwrap_or((UTF_8, 0));
         let text =
             encoding.decode_without_bom_handling(&bytes[mark_bytes..]).0.replace("\r\n", "\n").replace('\r', "\n");
-        let variables = parse_variables(&text)?;
-        if !variables.is_empty() {
-            return Ok(ConfigurationFile::Variables(variables));
+        let (variables, included) = parse_variables(&text)?;
+        // Packages install a file in which every variable is commented out.
+        let is_comment =
+            text.contains('#') && text.lines().all(|line| line.trim().is_empty() || line.trim().starts_with('#'));
+        if !variables.is_empty() || !included.is_empty() || is_comment {
+            return Ok((ConfigurationFile::Variables(variables), included));
         }
         let values = parse_yaml(&text)?;
         match USUAL_SETTINGS.iter().any(|name| values.contains_key(*name)) {
-            true => Ok(ConfigurationFile::Yaml(values)),
+            true => Ok((ConfigurationFile::Yaml(values), Vec::new())),
             false => Err("it has neither a variable such as ETCD_NAME nor a key such as listen-client-urls".to_owned()),
         }
     }
 }
 
 /// Skips the lines that do not concern etcd, because the file may be a whole unit or a script.
-fn parse_variables(text: &str) -> Result<Values, String> {
+fn parse_variables(text: &str) -> Result<(Values, Vec<String>), String> {
     let mut values = Values::new();
+    let mut included = Vec::new();
     let mut lines = text.lines().map(str::trim).zip(1..);
     while let Some((line, number)) = lines.next() {
+        if line.starts_with(['#', ';']) {
+            continue;
+        }
+        let sourced =
+            line.split([';', '&']).filter_map(|it| it.trim().strip_prefix(". ").or(it.trim().strip_prefix("source ")));
+        included.extend(sourced.map(|path| path.trim().to_owned()));
         let Some((name, start)) = line.strip_prefix("export ").unwrap_or(line).split_once('=') else { continue };
         let name = name.trim();
         let is_variable = name.starts_with("ETCD_") && !name.contains([' ', ':']) || FLAG_VARIABLES.contains(&name);
-        if !is_variable && !["Environment", "EnvironmentFile"].contains(&name) {
+        let has_later_variable = !name.contains(':') && start.contains(" ETCD_");
+        if !is_variable && !has_later_variable && !["Environment", "EnvironmentFile"].contains(&name) {
             continue;
         }
         let unclosed = || format!("line {number} has a quote that is not closed");
@@ -90,18 +107,23 @@ fn parse_variables(text: &str) -> Result<Values, String> {
             value.extend(["\n", next]);
         }
         let words = shell_words::split(&value).map_err(|_| unclosed())?;
+        // One line can assign several variables.
+        let (later, own): (Vec<&String>, Vec<&String>) =
+            words.iter().partition(|it| it.starts_with("ETCD_") && it.contains('='));
+        let own = own.into_iter().map(String::as_str).filter(|word| *word != "export").collect::<Vec<_>>().join(" ");
         match name {
-            "EnvironmentFile" => drop(values.insert(name.to_owned(), words.join(" "))),
+            "EnvironmentFile" => included.extend((!own.is_empty()).then_some(own)),
             "Environment" => {
                 words
                     .iter()
                     .filter_map(|it| it.split_once('='))
                     .for_each(|(name, text)| assign(&mut values, name, text));
             }
-            _ => assign(&mut values, name, &words.join(" ")),
+            _ => assign(&mut values, name, own.trim_end_matches(';')),
         }
+        later.into_iter().filter_map(|it| it.split_once('=')).for_each(|(name, text)| assign(&mut values, name, text));
     }
-    Ok(values)
+    Ok((values, included))
 }
 
 fn assign(values: &mut Values, variable: &str, text: &str) {
@@ -201,7 +223,7 @@ mod tests {
         for saved in [windows.as_bytes(), &utf16, text.replace('\n', "\r").as_bytes(), text.trim_end().as_bytes()] {
             assert_eq!(ConfigurationFile::parse(saved).unwrap(), file, "{saved:?}");
         }
-        let (ConfigurationFile::Variables(values) | ConfigurationFile::Yaml(values)) = file;
+        let (ConfigurationFile::Variables(values) | ConfigurationFile::Yaml(values)) = file.0;
         ["listen-client-urls", "client-crl-file"].map(|flag| values.get(flag).cloned())
     }
 
@@ -214,6 +236,7 @@ mod tests {
             ),
             format!("[Service]\nEnvironment=\"ETCD_LISTEN_CLIENT_URLS={URLS}\" \\\n  ETCD_CLIENT_CRL_FILE=/a.crl\n"),
             format!("DAEMON_ARGS=\"--listen-client-urls {URLS} \\\n  --client-crl-file=/a.crl\"\n"),
+            format!("ETCD_NAME=a \\\n  ETCD_LISTEN_CLIENT_URLS={URLS}\nexport TZ=UTC ETCD_CLIENT_CRL_FILE=/a.crl\n"),
             format!("# a comment\nlisten-client-urls: {URLS}\nClientTLSInfo:\n  CRLFile: /a.crl\n"),
             format!("x: &a /a.crl\nlisten-client-urls: [{}]\nclient-crl-file: *a\n", URLS.replace(',', ", ")),
             format!(
@@ -224,6 +247,25 @@ mod tests {
         }
         assert_eq!(settings("ETCD_NAME=a\n#ETCD_CLIENT_CRL_FILE=/a.crl\n"), [None, None]);
         assert_eq!(settings("name: a\nclient-crl-file:\npeer-transport-security:\n  crl-file: b\n"), [None, None]);
+    }
+
+    #[test]
+    fn every_included_file_must_be_given() {
+        let folder = tempfile::tempdir().unwrap();
+        let write = |(name, text): (&str, &str)| {
+            std::fs::write(folder.path().join(name), text).map(|()| folder.path().join(name)).unwrap()
+        };
+        let unit = "[Service]\nEnvironmentFile=/etc/a\nEnvironmentFile=-/etc/b\n";
+        let paths =
+            [("unit", unit), ("a", "ETCD_NAME=a\n. /etc/c\n"), ("b", "# ETCD_NAME=b\n"), ("c", "ETCD_DATA_DIR=c")]
+                .map(write);
+        for count in 1..4 {
+            assert!(
+                ConfigurationFile::read_all(&paths[..count]).unwrap_err().cause.contains("/etc/a, -/etc/b"),
+                "{count}"
+            );
+        }
+        assert_eq!(ConfigurationFile::read_all(&paths).unwrap().len(), 4);
     }
 
     #[test]

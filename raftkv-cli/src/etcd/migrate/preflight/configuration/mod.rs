@@ -13,6 +13,7 @@ use crate::etcd::Etcd;
 use crate::etcd::dial::Target;
 use process::Process;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -28,7 +29,9 @@ pub(super) enum Knowledge {
     CommandLine,
     /// etcd evidently has settings in a place that was not read.
     Partial,
-    /// etcd does not publish its command line.
+    /// The endpoint serves only gRPC, so etcd has a listener and settings that were not seen.
+    Hidden,
+    /// The server does not publish its command line.
     Nothing,
 }
 
@@ -37,6 +40,8 @@ pub(super) struct Configuration {
     values: Values,
     pub(super) knowledge: Knowledge,
     process: Option<Process>,
+    /// Whether etcd has responded to a request of the v2 API.
+    has_v2_response: bool,
 }
 
 #[derive(Deserialize)]
@@ -44,27 +49,40 @@ struct Variables {
     cmdline: Vec<String>,
 }
 
+/// A response of the v2 API. It has an error code if the client lacks a permission.
+#[derive(Deserialize)]
+struct V2Response {
+    node: Option<IgnoredAny>,
+    #[serde(rename = "errorCode")]
+    error_code: Option<u64>,
+}
+
 impl Configuration {
     /// Reads the settings of the member in use.
     pub(super) async fn discover(etcd: &Etcd, given: &[ConfigurationFile]) -> Configuration {
         let target = etcd.target();
         let line = target.fetch_json::<Variables>("/debug/vars", etcd.timeout()).await.map(|it| it.cmdline);
-        let flags = line.as_deref().map(|line| parse_flags(line.get(1..).unwrap_or_default()));
-        let candidates = match &line {
-            Some(line) => Process::find(line, target).await,
-            None => Vec::new(),
-        };
+        let flags_of = |line: &[String]| parse_flags(line.get(1..).unwrap_or_default());
         // Several members on one machine can have the same command line.
-        let mut local = candidates.into_iter().filter_map(|process| {
-            let own = process.configuration(flags.as_ref()?)?;
-            Configuration::combine(flags.clone(), &own).listens_on(target).then_some((process, own))
+        let mut local = Process::find(line.as_deref(), target).await.into_iter().filter_map(|process| {
+            let flags = flags_of(&process.command_line()?);
+            let own = process.configuration(&flags)?;
+            Configuration::combine(Some(flags.clone()), &own).listens_on(target).then_some((process, flags, own))
         });
-        match (local.next(), local.next()) {
-            (Some((process, own)), None) => {
-                Configuration { process: Some(process), ..Configuration::combine(flags, &[given, &own].concat()) }
+        let mut found = match (local.next(), local.next()) {
+            (Some((process, flags, own)), None) => {
+                Configuration { process: Some(process), ..Configuration::combine(Some(flags), &[given, &own].concat()) }
             }
-            _ => Configuration::combine(flags, given),
+            _ => Configuration::combine(line.as_deref().map(flags_of), given),
+        };
+        if found.knowledge == Knowledge::Nothing
+            && target.fetch_json::<IgnoredAny>("/version", etcd.timeout()).await.is_none()
+        {
+            found.knowledge = Knowledge::Hidden;
         }
+        let v2 = target.fetch_json::<V2Response>("/v2/keys/", etcd.timeout()).await;
+        found.has_v2_response = v2.is_some_and(|it| it.node.is_some() || it.error_code.is_some());
+        found
     }
 
     fn combine(flags: Option<Values>, files: &[ConfigurationFile]) -> Configuration {
@@ -92,17 +110,26 @@ impl Configuration {
             (true, None) => (Values::new(), Knowledge::Partial),
             (false, yaml) => (yaml.into_iter().flatten().chain(outside).collect(), knowledge),
         };
-        Configuration { values, knowledge, process: None }
+        Configuration { values, knowledge, process: None, has_v2_response: false }
     }
 
     /// Lowers the knowledge if the known settings do not explain how etcd behaves.
+    ///
+    /// The member's name is no evidence, because the units of distributions set it for every installation.
     pub(super) fn compare_with(&mut self, has_tls: bool, needs_certificate: bool, is_remote: bool) {
         let is_explained = (!has_tls || self.explains_tls())
             && (!needs_certificate || self.requires_certificates())
-            && (!is_remote || self.is_set("listen-client-urls"));
-        if !is_explained && self.knowledge != Knowledge::Nothing {
+            && (!self.has_v2_response || self.is_set("enable-v2"))
+            && (!is_remote || self.is_set("listen-client-urls"))
+            // etcd accepts listeners from flags and variables only together with advertised URLs.
+            && (self.knowledge != Knowledge::CommandLine || self.is_set("listen-client-urls") <= self.is_set("advertise-client-urls"));
+        if !is_explained && matches!(self.knowledge, Knowledge::Complete | Knowledge::CommandLine) {
             self.knowledge = Knowledge::Partial;
         }
+    }
+
+    pub(super) fn serves_v2(&self) -> bool {
+        self.has_v2_response || self.is_set("enable-v2")
     }
 
     pub(super) fn explains_tls(&self) -> bool {

@@ -11,26 +11,25 @@ use tokio::net::lookup_host;
 pub(super) struct Process(PathBuf);
 
 impl Process {
-    /// Lists the processes with this command line that could be listening at the target.
-    pub(super) async fn find(line: &[String], target: &Target) -> Vec<Process> {
+    /// Lists the processes that could be listening at the target. Without a command line, their name must be `etcd`.
+    pub(super) async fn find(line: Option<&[String]>, target: &Target) -> Vec<Process> {
         let mut addresses = lookup_host((&target.host[..], 0)).await.into_iter().flatten();
         if !addresses.any(|address| UdpSocket::bind(address).is_ok()) {
             return Vec::new();
         }
-        let expected: Vec<u8> = line.iter().flat_map(|word| word.bytes().chain([0])).collect();
         let own_network = fs::read_link("/proc/self/ns/net").ok();
-        let is_match = |path: &PathBuf| {
-            fs::read(path.join("cmdline")).is_ok_and(|found| found == expected)
-                && fs::read_link(path.join("ns/net")).ok() == own_network
+        let is_match = |process: &Process| {
+            let is_etcd = match line {
+                Some(line) => process.command_line().is_some_and(|found| found == line),
+                None => fs::read(process.0.join("comm")).is_ok_and(|name| name == b"etcd\n"),
+            };
+            is_etcd && fs::read_link(process.0.join("ns/net")).ok() == own_network
         };
-        fs::read_dir("/proc")
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|it| it.path())
-            .filter(is_match)
-            .map(Process)
-            .collect()
+        fs::read_dir("/proc").into_iter().flatten().flatten().map(|it| Process(it.path())).filter(is_match).collect()
+    }
+
+    pub(super) fn command_line(&self) -> Option<Vec<String>> {
+        Some(fs::read_to_string(self.0.join("cmdline")).ok()?.split_terminator('\0').map(str::to_owned).collect())
     }
 
     /// Returns `None` if this user may not examine the process.
@@ -41,7 +40,7 @@ impl Process {
             .filter_map(|it| it.split_once('=').and_then(|(name, value)| Some((flag_of(name)?, value.to_owned()))))
             .collect();
         let path = flags.get("config-file").or(variables.get("config-file"));
-        let file = path.and_then(|path| ConfigurationFile::read(&self.resolve(path)).ok());
+        let file = path.and_then(|path| Some(ConfigurationFile::read(&self.resolve(path)).ok()?.0));
         Some([ConfigurationFile::Variables(variables)].into_iter().chain(file).collect())
     }
 
