@@ -30,7 +30,7 @@ IS_X86_64 := $(filter x86_64,$(shell uname -m))
 
 .PHONY: $(RELEASE_TARGETS) help setup toolchain packaging build-dev demo boot boot-demo boot-run boot-check \
 	test test-tools test-all test-page test-metrics test-runbooks mutants fuzz lint check check-api \
-	check-advisories book chart fmt clean
+	check-advisories check-macos book chart fmt clean
 
 ##@ Start here
 
@@ -88,7 +88,7 @@ lint: toolchain ## Check formatting, lints, rustdoc, dependencies, scripts and w
 	@scripts/setup lints page python-library
 	npm --prefix raftkv/tests/page run check --silent
 	cargo fmt --all --check
-	shellcheck .ci/run scripts/{chart,check-packages,check-programs,demo-tour,fuzz,image,licenses,optimize,package,setup} \
+	shellcheck .ci/run scripts/{chart,check-macos,check-packages,check-programs,demo-tour,fuzz,image,licenses,optimize,package,setup} \
 		scripts/{test,test-conformance,test-judge,test-robustness} testbed/world/guest/{init,install}
 	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache --config 'src = []' scripts/bench-faults scripts/check-api scripts/manual docs/examples raftkv/tests/deployment/containers raftkv/tests/ecosystem
 	$(TOOLS)/python-lints/bin/mypy --strict --scripts-are-modules --cache-dir /dev/null --python-executable $(TOOLS)/python-library/bin/python \
@@ -113,6 +113,9 @@ check-advisories: ## Check the dependencies for security advisories (needs the i
 	@scripts/setup advisories
 	$(TOOLS)/cargo-deny/bin/cargo-deny --locked check advisories
 	$(TOOLS)/cargo-deny/bin/cargo-deny --locked --all-features --manifest-path boot/Cargo.toml check --config deny.toml advisories
+
+check-macos: toolchain ## Type-check the CLI and the client for macOS (needs rustup)
+	scripts/check-macos
 
 check-packages: toolchain ## Package the client and the Raft core, and compile the packages
 	scripts/check-packages
