@@ -152,7 +152,7 @@ async fn by_default_old_and_anonymous_clients_are_refused_and_the_log_names_the_
     node.read(&TLS13, CertificateParams::default().self_signed(&key).unwrap().der(), &key).await.unwrap_err();
     node.logs("add it to tls.api_client_ca").await;
     assert!(read_key(node.dial().await).await.unwrap().contains("needs_tls"));
-    node.logs("set api.insecure_allow_plaintext").await;
+    node.logs("add an http:// listener to api.listeners").await;
     let mut anonymous = KvClient::new(grpc(&node.cluster, &node.cluster.nodes[0], false).await);
     assert_eq!(refusal(anonymous.range(get("a/1")).await).0, Code::Unauthenticated);
     node.logs("set api.insecure_allow_anonymous").await;

@@ -15,7 +15,7 @@ const GIVE_THE_FILE: &str = "give its environment file or YAML configuration wit
 
 impl Preflight {
     pub(super) fn check_flags(&mut self, etcd: &Etcd, plan: &Plan, nodes: &[Node], known: &Configuration) {
-        self.report_knowledge(etcd, plan, known);
+        self.report_knowledge(etcd, plan, nodes, known);
         self.check_revocations(plan, nodes, known);
         if known.serves_v2() {
             self.warning("etcd has --enable-v2, which has no equivalent; programs that use the v2 API will fail, and its keys are not copied");
@@ -46,7 +46,7 @@ impl Preflight {
         }
     }
 
-    fn report_knowledge(&mut self, etcd: &Etcd, plan: &Plan, known: &Configuration) {
+    fn report_knowledge(&mut self, etcd: &Etcd, plan: &Plan, nodes: &[Node], known: &Configuration) {
         let reason = match known.knowledge {
             Knowledge::Complete => {
                 let member = etcd.target().authority();
@@ -70,7 +70,9 @@ impl Preflight {
         ];
         let unknown: Vec<&str> = subjects.into_iter().filter(|(_, is_unknown)| *is_unknown).map(|it| it.0).collect();
         let text = format!("{reason}, so it is unknown whether it has {}; {GIVE_THE_FILE}", unknown.join(", or "));
-        if matches!(known.knowledge, Knowledge::Partial | Knowledge::Hidden) && subjects[0].1 {
+        // An endpoint with only gRPC may just be a proxy, so it counts only if etcd's certificates will be accepted.
+        let is_at_risk = known.knowledge == Knowledge::Hidden && nodes.iter().any(|node| node.settings.has_client_ca);
+        if (known.knowledge == Knowledge::Partial || is_at_risk) && subjects[0].1 {
             self.exposure(plan, &text)
         } else {
             self.warning(text)
