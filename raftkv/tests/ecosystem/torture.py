@@ -41,7 +41,7 @@ def one_round(seed):
     stores = Stores(TOOLS / version / "etcd")
     clients = rules.Clients()
     operator = Operator(stores, clients, random.Random(seed), has_stop_command)
-    operator.set_passwords()
+    operator.copy()
     clients.start_at_raftkv()
     operator.migrate()
     if stores.is_etcd_running():
@@ -130,12 +130,13 @@ class Operator:
         self.stores, self.clients, self.chance = stores, clients, chance
         self.shell, self.has_stop_command = stores.shell, has_stop_command
 
-    def set_passwords(self):
-        # This cut-over copies the users, and then stops because they have no passwords.
-        refused = self.shell.attempt(manual.cut_over_without_stop_command())
-        assert refused.returncode != 0 and "password" in refused.stderr, refused
-        for name, (password, _) in {"root": (manual.ROOT_PASSWORD, ""), **rules.USERS}.items():
-            self.shell.run(manual.block("user password").replace("app", name), input=password)
+    def copy(self):
+        """Closes raftkv and copies the users with their passwords, before clients try it."""
+        words = self.shell.words(f"exec {manual.block('--follow')}")
+        follower = Process("follow", *words, input=f"{manual.ROOT_PASSWORD}\n")
+        eventually("the copy", lambda: "following etcd" in follower.output())
+        follower.terminate()
+        follower.wait()
 
     def migrate(self):
         for _ in range(FAULTY_ATTEMPTS_MAX):
@@ -177,7 +178,9 @@ class Operator:
             targets[victim].kill()
             story.append(f"{victim} after {delay * 1000:.0f} ms")
         output += command.communicate(timeout=DEADLINE_SECONDS)[0]
-        assert FENCING in output or command.returncode != 0, f"no `{FENCING}` in:\n{output}"
+        # A command that continues a sealed attempt finds the fence in place.
+        has_fence = FENCING in output or "continuing it" in output
+        assert has_fence or command.returncode != 0, f"no `{FENCING}` in:\n{output}"
         for victim in victims:
             targets[victim].wait()
         with Path("shell.log").open("a") as log:
