@@ -73,7 +73,7 @@ pub(super) fn data_dir(config: &Configuration) -> Result<&Path, Failure> {
 /// Fails unless the disk has space for a new log and a state of `state_bytes`, so that the command
 /// does not stop halfway.
 pub(super) fn require_disk_space(config: &Configuration, state_bytes: u64) -> Result<(), Failure> {
-    // A log begins with two segments.
+    // A log that receives entries soon has two segments of the full size.
     let bytes = state_bytes + ((2 * config.storage.log_segment_mib) << 20);
     let path = data_dir(config)?;
     let free = preflight::disk_space(config, true).map_or(u64::MAX, |(free, _)| free);

@@ -62,13 +62,7 @@ impl TestNode {
     /// Takes over the directory of a node that is not running.
     pub fn at(name: &str, folder: PathBuf) -> TestNode {
         let config = Configuration::load(&folder.join(FILE_NAME)).unwrap();
-        let mut node = TestNode { name: name.to_owned(), folder, config, child: None, machine: None };
-        // A new node fills two segments with zeros. With the default size, that would be most of
-        // the suite's disk traffic. Release builds keep the default, because they are measured.
-        if cfg!(debug_assertions) {
-            node.set_storage("log_segment_mib", 4);
-        }
-        node
+        TestNode { name: name.to_owned(), folder, config, child: None, machine: None }
     }
 
     /// Changes a setting in the section `[storage]` of the node's configuration file.

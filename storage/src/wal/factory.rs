@@ -13,6 +13,9 @@ use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+/// The first segment has this length, and each later one twice the length of its predecessor, up to
+/// the configured length. An almost empty log then takes little disk space, and starts quickly.
+const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
 const ZEROS_BYTES: usize = 1 << 20;
 static ZEROS: [u8; ZEROS_BYTES] = [0; ZEROS_BYTES];
 
@@ -80,12 +83,13 @@ impl Factory {
             // one.
             self.retire(&[(prepared.name.clone(), prepared.header.length)], true)?;
         }
-        let length = length_min.max(self.config.segment_bytes).next_multiple_of(FIRST_RECORD);
-        let usual = length == self.config.segment_bytes.next_multiple_of(FIRST_RECORD);
-        if let Some(spare) = usual.then(|| self.spares.pop()).flatten() {
-            return self.reuse(&spare, sequence, length);
+        let full = self.config.segment_bytes.next_multiple_of(FIRST_RECORD);
+        if let Some(spare) = self.spares.pop_if(|_| length_min <= full) {
+            return self.reuse(&spare, sequence, full);
         }
-        self.create(sequence, length)
+        let doublings = u32::try_from(sequence - 1).unwrap_or(u32::MAX);
+        let grown = FIRST_SEGMENT_BYTES.saturating_mul(2u64.saturating_pow(doublings));
+        self.create(sequence, grown.min(full).max(length_min).next_multiple_of(FIRST_RECORD))
     }
 
     fn reuse(&self, spare: &str, sequence: u64, length: u64) -> Result<Arc<Segment>, LogError> {

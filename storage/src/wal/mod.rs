@@ -3,8 +3,8 @@
 //! # The idea
 //!
 //! A commit waits for a disk flush, so the log is designed for the cheapest possible flush:
-//! `pwritev` and `fdatasync` over blocks that were written before. Segments are files of a fixed
-//! size. A background thread fills them with zeros ahead of time, and reuses them under a new name
+//! `pwritev` and `fdatasync` over blocks that were written before. Segments are files that never
+//! grow. A background thread fills them with zeros ahead of time, and reuses them under a new name
 //! after compaction. A flush of such a segment changes no file size and allocates no block.
 //!
 //! Everything in one call of [`LogStore::write`] is one *write*: one positional vectored write into
@@ -269,8 +269,8 @@ impl std::fmt::Debug for LogReader {
 pub struct LogConfig {
     /// The group of this log.
     pub group: GroupId,
-    /// Size of a segment file. 16 KiB to 4 GiB. Default 64 MiB. A write that does not fit gets a
-    /// larger segment.
+    /// Size of a segment file. 16 KiB to 4 GiB. Default 64 MiB. The segments of a new log double from
+    /// 1 MiB to this size. A write that does not fit gets a larger segment.
     pub segment_bytes: u64,
     /// The maximum number of segments kept for reuse after compaction, in addition to the current
     /// and the prepared segment. Any further segments are deleted. Default 4.

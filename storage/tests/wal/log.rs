@@ -72,6 +72,25 @@ fn write_larger_than_a_segment_gets_a_segment_of_its_own() {
 }
 
 #[test]
+fn the_segments_of_a_new_log_double_up_to_the_configured_size() {
+    let config = LogConfig { segment_bytes: 6 << 20, ..super::support::small_config() };
+    let disk = Arc::new(SimDisk::new(1));
+    let mut model = Model::default();
+    let mut sizes_mib = Vec::new();
+    for index in 1..=20 {
+        // The growth does not depend on how long the log has been open.
+        let (mut log, recovered) = SegmentedLog::open_on(disk.clone(), config).unwrap();
+        assert_eq!(Model::of(&log, &recovered), model);
+        let write = [run(1, index, 1, 900 << 10)];
+        log.write(&write).unwrap();
+        model.write(&write);
+        sizes_mib.push(log.bytes() >> 20);
+    }
+    sizes_mib.dedup();
+    assert_eq!(sizes_mib, [1, 1 + 2, 3 + 4, 7 + 6, 13 + 6, 19 + 6]);
+}
+
+#[test]
 fn reads_keep_to_their_limits() {
     let directory = tempfile::tempdir().unwrap();
     let (mut log, _) = SegmentedLog::open(directory.path(), config()).unwrap();

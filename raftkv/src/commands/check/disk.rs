@@ -80,7 +80,7 @@ fn check_space(config: &Configuration, is_stopped: bool, folder: &Path, section:
     };
     let (free_mib, size_mib) =
         preflight::disk_space(config, is_stopped).map_or((0, 0), |(free, size)| (free >> 20, size >> 20));
-    // A new log begins with two segments. An existing log must be able to add a segment. A node
+    // A new log soon has two full segments. An existing log must be able to add a segment. A node
     // uses smaller segments on a small volume.
     let segments = if config.node.data_dir.join("wal").exists() { 1 } else { 2 };
     let needed_mib = segments * config.storage.log_segment_mib.min((size_mib / 64).max(1));

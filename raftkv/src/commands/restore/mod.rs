@@ -37,9 +37,6 @@ use transport::NewDirectory;
 
 /// The directory for the unpacked state. Its name is not a valid node name.
 const UNPACKED: &str = "state.tmp";
-/// The first segment is small, because the directories are copied to their machines. Later segments
-/// have the usual size.
-const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
 /// A backup dated further in the future than this suggests that the clock is wrong.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(24 * 3600);
 /// A backup older than this also suggests that the clock is wrong.
@@ -378,8 +375,7 @@ fn prepare(
 fn write_data(data: &Path, identity: &Identity, state: &Path, position: LogPosition) -> anyhow::Result<()> {
     let _directory = DataDirectory::create(data, identity)?;
     StateStore::create_from(&data.join("state"), state)?;
-    let config =
-        LogConfig { segment_bytes: FIRST_SEGMENT_BYTES, preparation: Preparation::Inline, ..LogConfig::default() };
+    let config = LogConfig { preparation: Preparation::Inline, ..LogConfig::default() };
     let (mut log, _) = SegmentedLog::open(&data.join("wal"), config)?;
     log.write(&[LogWrite { hard_state: Some(HardState { term: position.term, vote: None }), entries: Vec::new() }])?;
     log.reset(position)?;

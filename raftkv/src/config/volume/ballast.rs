@@ -22,13 +22,20 @@ const STEP_BYTES_MIN: u64 = 1 << 20;
 
 /// Returns the size of the ballast. It covers a new log segment, a copy of all values in the history,
 /// and the rewriting of the state. Rounding keeps the file from changing all the time.
-pub(crate) fn wanted_bytes(segment_bytes: u64, state_bytes: u64) -> u64 {
+fn wanted_bytes(segment_bytes: u64, state_bytes: u64) -> u64 {
     segment_bytes.saturating_add(state_bytes.saturating_mul(2)).min(BALLAST_BYTES_MAX).next_power_of_two()
 }
 
 impl DataVolume {
     pub(crate) fn ballast_bytes(&self) -> u64 {
         fs::metadata(self.data_dir.join(BALLAST)).map_or(0, |file| file.len().min(file.blocks() * BLOCK_BYTES))
+    }
+
+    /// Returns the size of the ballast for the current log and a state of `state_bytes`.
+    pub(crate) fn wanted_ballast_bytes(&self, segment_bytes: u64, state_bytes: u64) -> u64 {
+        // The segments of a young log double, so the next two together are about three times as large as the log.
+        let growth = 3 * allocated_bytes(&self.data_dir.join("wal"));
+        wanted_bytes(segment_bytes.min(growth), state_bytes)
     }
 
     /// Gives the ballast this size. If a hidden limit prevents that, releases it and records the limit.

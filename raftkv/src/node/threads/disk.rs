@@ -6,7 +6,7 @@
 use super::space::is_stopped;
 use crate::config::log_retained_mib_max;
 use crate::config::volume::DataVolume;
-use crate::config::volume::ballast::{self, is_out_of_space};
+use crate::config::volume::ballast::is_out_of_space;
 use crate::metrics::Metrics;
 use crate::metrics::vitals::DiskCondition;
 use crate::node::inbox::Inbox;
@@ -100,7 +100,8 @@ impl DiskThread {
         let about_half = |bytes: u64| bytes.checked_ilog2().map_or(0, |power| (1 << power) / 2);
         let fitting = about_half(room);
         let kept = self.volume.ballast_bytes().min(about_half(working));
-        self.volume.resize_ballast(ballast::wanted_bytes(self.segment_bytes, state_bytes).min(fitting.max(kept)));
+        let wanted = self.volume.wanted_ballast_bytes(self.segment_bytes, state_bytes);
+        self.volume.resize_ballast(wanted.min(fitting.max(kept)));
     }
 
     /// Returns the room, or `None` if there is no reserve.

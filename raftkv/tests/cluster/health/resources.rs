@@ -60,6 +60,18 @@ async fn a_small_volume_fills_up_and_recovers_without_a_crash() {
     cluster.assert_running();
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_node_takes_little_space_and_its_ballast_grows_with_the_data() {
+    let cluster = Cluster::start(1).await;
+    let data = cluster.nodes[0].data().display().to_string();
+    cluster.client().put(("key", "value")).await.unwrap();
+    cluster.until(&format!("test $(stat -c %s '{data}/RESERVE') -ge 8000000")).await;
+    let used_mib: u32 = cluster.sh(&format!("du -sm '{data}' | cut -f 1")).trim().parse().unwrap();
+    assert!(used_mib <= 32, "{used_mib} MiB");
+    overwrite(&cluster.client(), 100).await.unwrap();
+    cluster.until(&format!("test $(stat -c %s '{data}/RESERVE') -ge 64000000")).await;
+}
+
 #[test]
 fn init_sets_a_history_retention_and_says_so() {
     let folder = tempfile::tempdir().unwrap();
@@ -129,10 +141,21 @@ async fn a_node_starts_deletes_and_compacts_after_it_has_reached_a_hidden_quota(
 #[ignore = "needs testbed: make test-all"]
 async fn a_node_starts_deletes_and_compacts_after_another_program_has_filled_its_disk() {
     let Some(bed) = Bed::enter_with(&[&format!("-disk-mib={VOLUME_MIB}")]) else { return };
-    let mut cluster = bed.start(1).await;
+    survives_another_program(bed.start(1).await, 30, 16_000_000).await;
+}
+
+/// The ballast of a new node is at its smallest.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs testbed: make test-all"]
+async fn an_almost_empty_node_starts_after_another_program_has_filled_its_disk() {
+    let Some(bed) = Bed::enter_with(&[&format!("-disk-mib={VOLUME_MIB}")]) else { return };
+    survives_another_program(bed.start(1).await, 1, 8_000_000).await;
+}
+
+async fn survives_another_program(mut cluster: Cluster, writes: usize, ballast_bytes: u64) {
     let machine = cluster.nodes[0].machine();
-    overwrite(&cluster.client(), 30).await.unwrap();
-    cluster.until(&format!("test $(stat -c %s {}/RESERVE) -ge 16000000", machine.disk())).await;
+    overwrite(&cluster.client(), writes).await.unwrap();
+    cluster.until(&format!("test $(stat -c %s {}/RESERVE) -ge {ballast_bytes}", machine.disk())).await;
     let _full = machine.fill_disk();
     cluster.until("! raftkv-cli health").await;
     cluster.nodes[0].kill();
