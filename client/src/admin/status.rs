@@ -28,8 +28,8 @@ pub struct Member {
     pub client_address: String,
     /// "voter" or "learner".
     pub kind: String,
-    /// Whether it has lost data and is being repaired. Until then it is a learner, even if it was a
-    /// voter.
+    /// Whether it is a voter that has lost data, and is a learner until it is repaired. Nodes of
+    /// version 0.2 and earlier also report this for a learner that is joining.
     pub under_repair: bool,
 }
 

@@ -13,10 +13,17 @@ const BACKUP_LAG_REPORTED: std::ops::RangeInclusive<u64> = 60..=BACKUP_AGE_MAX;
 const COMMIT_FACTOR: u64 = 3;
 const COMMIT_GAIN_US_MIN: u64 = 20_000;
 
-/// Whether the nodes that respond look like those of a unanimous bootstrap that is still waiting. Nodes
-/// that have all lost their disks look the same.
+/// Whether voters respond, but no node that responds has data or knows a leader.
 pub(super) fn is_all_empty(all: &[Observation]) -> bool {
-    statuses(all).all(|status| status.under_repair && status.applied == 0 && status.leader == 0)
+    all.iter().any(|one| one.is_voter() && one.status.is_some())
+        && statuses(all).all(|status| status.log_last == 0 && status.applied == 0 && status.leader == 0)
+}
+
+/// Whether the nodes that respond are empty because they are new. A node that is under repair for any other
+/// reason has lost its data, or lacks its marker.
+pub(super) fn is_starting(all: &[Observation]) -> bool {
+    let is_new = |one: &Observation| one.is_joining() || one.report.as_ref().is_some_and(|it| it.awaits_bootstrap);
+    is_all_empty(all) && all.iter().all(|one| !one.is_under_repair() || is_new(one))
 }
 
 /// Finds the reason why no write can be committed. For a write, a leader must be known in the newest
@@ -32,7 +39,17 @@ pub(super) fn outage(all: &[Observation]) -> Option<Problem> {
         "raftkv-cli status again in a second; if the problem persists, check the logs of the nodes that do not respond";
     let (kind, message, next) = if newest.is_none() {
         (Kind::NoMajority, "no node responds".to_owned(), check_logs)
-    } else if is_all_empty(all) {
+    } else if is_starting(all) {
+        (
+            Kind::Starting,
+            format!("the cluster has no data and no leader yet: {reachable} of {total} voters respond"),
+            if reachable < total {
+                "start the other voters; see docs/bootstrap.md if they are running, or if this cluster is not new"
+            } else {
+                "raftkv-cli status again in a second; if no leader is elected, test the links with raftkv-cli doctor"
+            },
+        )
+    } else if is_all_empty(all) && intact == 0 {
         (
             Kind::NoMajority,
             format!("{reachable} of {total} voters respond, but they have no data and cannot vote yet"),

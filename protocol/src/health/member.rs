@@ -22,8 +22,8 @@ pub(super) type Finding = (Kind, String, Option<String>);
 /// Returns the problems of one node. During an outage, the advice omits membership changes, because
 /// they need a majority.
 pub(super) fn problems(one: &Observation, all: &[Observation], is_outage: bool) -> Vec<Problem> {
-    let counts = one.is_voter() || one.is_under_repair();
-    let fault = fault(one, all, is_outage).map(|it| (if counts { Level::Degraded } else { Level::Warning }, it));
+    let counts = |kind| (one.is_voter() || one.is_under_repair()) && !matches!(kind, Kind::Starting | Kind::Joining);
+    let fault = fault(one, all, is_outage).map(|it| (if counts(it.0) { Level::Degraded } else { Level::Warning }, it));
     let outdated = outdated_revision(one).filter(|_| is_outage && fault.is_none());
     let warnings =
         outdated.into_iter().chain(warnings(one, fault.is_none() && !is_outage)).map(|it| (Level::Warning, it));
@@ -80,8 +80,12 @@ fn fault(one: &Observation, all: &[Observation], is_outage: bool) -> Option<Find
     if (peer.needs_snapshot || peer.behind_ms > WAIT_MS_MAX) && report.snapshot_attempts > SNAPSHOT_ATTEMPTS_MAX {
         return Some(snapshot_loop(report));
     }
-    if cluster::is_all_empty(all) {
-        return Some((Kind::UnderRepair, "it is waiting for the other voters".to_owned(), None));
+    if one.is_joining() && leader(all).is_none() {
+        return Some((Kind::Joining, "it is waiting for a leader to send it the data".to_owned(), None));
+    }
+    if one.is_under_repair() && cluster::is_all_empty(all) {
+        let kind = if cluster::is_starting(all) { Kind::Starting } else { Kind::UnderRepair };
+        return Some((kind, "it is waiting for the other voters".to_owned(), None));
     }
     if one.is_under_repair() && leader(all).is_none() {
         let next = "start the other voters; if a majority has lost its data, see docs/operations/disaster-recovery.md";
@@ -99,7 +103,7 @@ fn fault(one: &Observation, all: &[Observation], is_outage: bool) -> Option<Find
     }
     if one.is_under_repair() {
         let message = "it is receiving the data from the other nodes; no action is needed";
-        return Some((Kind::UnderRepair, message.to_owned(), None));
+        return Some((if one.is_joining() { Kind::Joining } else { Kind::UnderRepair }, message.to_owned(), None));
     }
     // Without a leader, the symptoms below only repeat the outage.
     if is_outage {

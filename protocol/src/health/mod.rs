@@ -84,6 +84,8 @@ pub enum Kind {
     BackupFails,
     BackupGap,
     NotListening,
+    Starting,
+    Joining,
 }
 
 /// One thing that is wrong.
@@ -131,6 +133,12 @@ impl Verdict {
     #[must_use]
     pub fn failure(&self) -> Option<&Problem> {
         self.problems.first().filter(|problem| problem.level == Level::Failed)
+    }
+
+    /// Whether the cluster is new, and only waits for its initial members or its first election.
+    #[must_use]
+    pub fn is_starting(&self) -> bool {
+        self.failure().is_some_and(|failure| failure.kind == Kind::Starting)
     }
 
     /// Removes the names and addresses of clients, which only root may see.
@@ -232,6 +240,11 @@ impl Observation {
     pub fn is_under_repair(&self) -> bool {
         self.status.as_ref().is_some_and(|status| status.under_repair)
             || self.member.as_ref().is_some_and(|member| member.under_repair)
+    }
+
+    /// Whether the node is under repair only because it is a learner that has no data yet.
+    fn is_joining(&self) -> bool {
+        self.is_under_repair() && self.member.as_ref().is_some_and(|it| it.kind == "learner" && !it.under_repair)
     }
 
     fn id(&self) -> Option<u64> {

@@ -162,14 +162,59 @@ fn empty_voters_that_all_respond_may_lack_their_marker() {
     assert!(verdict.failure().unwrap().next.as_ref().unwrap().contains("FIRST_START"), "{verdict:?}");
 }
 
+/// Returns all text of a verdict.
+fn words(verdict: &Verdict) -> String {
+    let texts = verdict.problems.iter().flat_map(|it| [Some(it.message.as_str()), it.next.as_deref()]);
+    texts.flatten().collect::<Vec<_>>().join("\n").to_lowercase()
+}
+
 #[test]
-fn a_new_cluster_that_waits_for_a_member_has_not_lost_data() {
-    let verdict = after(3, |all| {
-        stop(all, 3);
-        (1..=2).for_each(|id| *status(all, id) = StatusReply { under_repair: true, ..StatusReply::default() });
-    });
-    assert!(verdict.failure().unwrap().next.as_ref().unwrap().starts_with("start all voters"), "{verdict:?}");
-    assert!(verdict.problems.iter().all(|problem| !problem.message.contains("losing data")), "{verdict:?}");
+fn a_new_cluster_that_waits_for_a_member_is_starting() {
+    for (is_unanimous, started) in [(true, 1), (true, 2), (true, 3), (false, 1), (false, 3)] {
+        let verdict = after(3, |all| {
+            (started + 1..=3).for_each(|id| stop(all, id));
+            for id in 1..=started {
+                *status(all, id) = StatusReply { under_repair: is_unanimous, ..StatusReply::default() };
+                report(all, id).awaits_bootstrap = is_unanimous;
+            }
+        });
+        assert!(verdict.is_starting() && verdict.level == Level::Failed, "scripts wait for it: {verdict:?}");
+        assert!(!words(&verdict).contains("repair") && !words(&verdict).contains("recover"), "{verdict:?}");
+    }
+}
+
+#[test]
+fn a_cluster_with_a_trace_of_data_is_not_starting() {
+    let beside_a_new_node = |other: StatusReply| {
+        after(3, |all| {
+            *status(all, 1) = StatusReply { under_repair: true, ..StatusReply::default() };
+            report(all, 1).awaits_bootstrap = true;
+            *status(all, 2) = other;
+            stop(all, 3);
+        })
+    };
+    let damaged = StatusReply { under_repair: true, ..StatusReply::default() };
+    let crashed = StatusReply { log_last: 8, ..StatusReply::default() };
+    for verdict in [damaged, crashed].map(beside_a_new_node) {
+        assert!(!verdict.is_starting() && words(&verdict).contains("disaster recovery"), "{verdict:?}");
+    }
+}
+
+#[test]
+fn a_new_learner_is_joining_but_a_demoted_voter_is_under_repair() {
+    let learner = |was_voter, stopped: &[usize]| {
+        after(4, |all| {
+            let member = all[3].member.as_mut().unwrap();
+            (member.kind, member.under_repair) = ("learner".into(), was_voter);
+            *status(all, 4) = StatusReply { under_repair: true, ..StatusReply::default() };
+            stopped.iter().for_each(|id| stop(all, *id));
+        })
+    };
+    let (joining, repaired) = (learner(false, &[]), learner(true, &[]));
+    assert_eq!((joining.level, joining.problems[0].kind), (Level::Warning, Kind::Joining));
+    assert_eq!((repaired.level, repaired.problems[0].kind), (Level::Degraded, Kind::UnderRepair));
+    let alone = learner(false, &[1, 2, 3]);
+    assert!(alone.headline.starts_with("0 of 3 voters respond") && !words(&alone).contains("disaster"), "{alone:?}");
 }
 
 #[test]

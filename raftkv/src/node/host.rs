@@ -231,7 +231,7 @@ impl Host for ThreadHost {
         // Remove the marker on a thread that may block on the disk.
         let note: ReadWaiter = Box::new(move |_| match repair.finish() {
             Ok(()) => {
-                tracing::info!("this node is repaired: it acknowledges entries again");
+                tracing::info!("this node has the data that it was waiting for, and acknowledges entries");
                 inbox.push(Input::Repaired);
             }
             Err(source) => failures.report(NodeFailure::Marker { path: repair.path(), source }),

@@ -120,7 +120,8 @@ impl Handles {
         let service = Service::new(config.requests(), Arc::new(ServerHost::new(config, node.clone())))
             .with_capacity(node.memory.capacity(config.api.delete_keys_max));
         let executor = Executor::new(service, node.clone(), certificates.credentials().clone());
-        let health = Arc::new(Health::new(node, metrics.clone(), recovered.disk.clone()));
+        let started_empty = recovered.directories.needs_confirmations();
+        let health = Arc::new(Health::new(node, metrics.clone(), recovered.disk.clone(), started_empty));
         Handles { clock, first_timestamp, metrics, executor, health, certificates }
     }
 

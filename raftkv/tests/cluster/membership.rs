@@ -383,6 +383,29 @@ async fn a_promotion_that_would_lose_the_quorum_is_refused_and_shown() {
 /// A node can be provisioned twice. Started from the second directory, it does not know how it
 /// voted before, so it must not vote.
 #[tokio::test(flavor = "multi_thread")]
+async fn a_new_member_is_joining_and_not_under_repair() {
+    let mut cluster = Cluster::start(1).await;
+    let mut node = add(&cluster, "n2", free_runs_of_three(1).unwrap()[0], "n2");
+    // Without a leader, the node stays in the state that otherwise lasts only a moment.
+    assert!(cluster.nodes[0].stop().success());
+    node.start();
+    let shown = eventually("the status of the new member", async || {
+        let status = cluster.cli_at(node.client_address()).args(["status", "--timeout", "1s"]).output().unwrap();
+        Some(format!("{}{}", String::from_utf8_lossy(&status.stdout), stderr(&status))).filter(|it| it.contains("n2"))
+    })
+    .await;
+    assert!(shown.contains(" joining ") && !shown.contains("repair") && !shown.contains("isaster"), "{shown}");
+    cluster.nodes[0].start();
+    let client = cluster.client();
+    eventually("the end of the join", async || {
+        assert!(client.member_list().await.ok()?.iter().all(|member| !member.under_repair));
+        node.status().await.filter(|status| !status.under_repair)
+    })
+    .await;
+    assert!(!node.log().contains("repair"), "{}", node.log());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_node_started_from_a_second_directory_does_not_vote() {
     let mut cluster = Cluster::start(1).await;
     let port = free_runs_of_three(1).unwrap()[0];

@@ -125,7 +125,7 @@ test("the start of a cluster is not a failure, but every later outage is", () =>
   expect(kept(start(400, 1), 900)).toEqual([2, 3]);
   expect(kept(start(400, 7), 900)).toEqual([0, 1, 2, 3, 5]);
   expect(kept([...start(102, 1), event(104, noLeader)], 105)).toEqual([2, 3, 6]);
-  const waiting = (count: number) => `${count} of 3 voters respond, but they have no data and cannot vote yet`;
+  const waiting = (count: number) => `the cluster has no data and no leader yet: ${count} of 3 voters respond`;
   const empty = "node 1 n1: it is waiting for the other voters";
   const unanimous = [waiting(1), empty, `resolved: ${waiting(2)}`, `resolved: ${empty}`, "n1 is the leader in term 1"];
   const bootstrap = unanimous.map((message, at) => event(100 + 10 * at, message));

@@ -86,7 +86,8 @@ impl MemberView {
                     peer_address: known.peer_address.clone(),
                     client_address: known.client_address.clone(),
                     kind: Standing::of(id, effective, &directory).name().to_owned(),
-                    under_repair: effective.repair_of(id).is_some(),
+                    // A new learner is admitted in the same way, but no quorum has ever counted on it.
+                    under_repair: effective.repair_of(id).is_some_and(|repair| repair.promote),
                 };
                 members.insert(id, member);
             }

@@ -212,7 +212,7 @@ impl<P: NodeStorage> Recovery<'_, P> {
         self.set_origin(Origin::Empty(id))?;
         self.repair.begin(id).map_err(|source| self.directory_error(source))?;
         tracing::info!(
-            "the data directory is empty: this node does not vote until all initial members have confirmed that the cluster is new, or a leader has repaired it"
+            "the data directory is empty: this node does not vote until all initial members have confirmed that the cluster is new, or a leader has sent it the data"
         );
         Ok(())
     }
@@ -342,7 +342,7 @@ impl<P: NodeStorage> Recovery<'_, P> {
             log_first = %restored.log_start.index.next(),
             log_last = %restored.log_last,
             applied = %applied.index,
-            under_repair = restored.repair.is_some(),
+            waits_for_peers = restored.repair.is_some(),
             "storage is recovered"
         );
         Ok(Opened { log, state, restored, intent, repair: repair.clone(), peers })

@@ -73,7 +73,7 @@ fn examine(config: &Configuration, running: Option<RunningNode>, section: &mut S
         section.ok(format!("{shown} is ready for the node's first start"));
     } else if has_peers && config.bootstrap.mode == raftkv::Bootstrap::Unanimous {
         section.ok(format!(
-            "{shown} is empty; the node will wait until all initial members have started, or a leader has repaired it"
+            "{shown} is empty; the node will wait until all initial members have started, or a leader has sent it the data"
         ));
     } else if has_peers {
         section.warning(format!(

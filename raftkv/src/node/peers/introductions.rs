@@ -33,6 +33,11 @@ impl Directories {
             confirmations: confirmations.map(Mutex::new).map(Arc::new),
         }
     }
+
+    /// Whether the node has started empty, and waits for the other initial members to confirm that they are new too.
+    pub(crate) fn needs_confirmations(&self) -> bool {
+        self.confirmations.is_some()
+    }
 }
 
 /// Checks the incarnations of the peers that connect, and acts on the peers' verdicts about this

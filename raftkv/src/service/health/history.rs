@@ -3,7 +3,7 @@
 //! Each node keeps the history of the whole cluster, because it is needed most when a node has failed.
 
 use crate::metrics::Histogram;
-use protocol::internal::health::{Level, Observation, Problem, Verdict};
+use protocol::internal::health::{Kind, Level, Observation, Problem, Verdict};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, VecDeque};
@@ -110,7 +110,9 @@ impl History {
         for problem in &verdict.problems {
             let since = known().find(|(known, _)| is_same(known, problem)).map(|(_, since)| *since);
             if since.is_none() {
-                self.events.push_back(Event { time, level: problem.level, message: problem.message.clone() });
+                // The start of a cluster is not a failure to look back on.
+                let level = if problem.kind == Kind::Starting { Level::Warning } else { problem.level };
+                self.events.push_back(Event { time, level, message: problem.message.clone() });
             }
             problems_since.push(since.unwrap_or(time));
         }

@@ -34,6 +34,8 @@ pub(crate) struct Health {
     pub(crate) links: Mutex<Vec<LinkInUse>>,
     metrics: Arc<Metrics>,
     node: Arc<LocalNode>,
+    /// Whether the node has started without data in the bootstrap mode `unanimous`.
+    started_empty: bool,
     commits: Mutex<Commits>,
     /// When the latest backup was stored, in seconds since 1970.
     last_backup: Mutex<Option<u64>>,
@@ -45,7 +47,12 @@ pub(crate) struct Health {
 }
 
 impl Health {
-    pub(crate) fn new(node: Arc<LocalNode>, metrics: Arc<Metrics>, data_dir: Arc<dyn Disk>) -> Health {
+    pub(crate) fn new(
+        node: Arc<LocalNode>,
+        metrics: Arc<Metrics>,
+        data_dir: Arc<dyn Disk>,
+        started_empty: bool,
+    ) -> Health {
         let backup_marker = Marker::new(data_dir, "last-backup");
         // The other members know the time too, so an unreadable file does no harm.
         let last_backup = backup_marker.read().ok().flatten().and_then(|text| text.trim().parse().ok());
@@ -56,6 +63,7 @@ impl Health {
             links: Mutex::default(),
             metrics,
             node,
+            started_empty,
             commits: Mutex::default(),
             last_backup: Mutex::new(last_backup),
             backup_marker,

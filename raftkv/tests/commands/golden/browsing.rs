@@ -262,6 +262,25 @@ async fn doctor_on_a_terminal_reports_a_stopped_node_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_that_waits_for_its_initial_members_is_starting() {
+    for (mode, role) in [("unanimous", " starting "), ("marker", " pre-candidate ")] {
+        let mut cluster = Cluster::provision(3);
+        let mut command = Command::new(crate::common::RAFTKV);
+        command.env("RAFTKV_BOOTSTRAP", mode);
+        cluster.nodes[0].start_with(command);
+        let (exit, screen) = eventually("the first node", async || {
+            let status = Terminal::start(cli(&cluster).env("NO_COLOR", "1").args(["status", "--timeout", "1s"]));
+            Some(status.whole_screen()).filter(|(_, screen)| screen.contains(role))
+        })
+        .await;
+        assert!(screen.starts_with("Starting: "), "{screen}");
+        let shown = format!("{screen}{}", cluster.nodes[0].log()).to_lowercase();
+        assert!(!shown.contains("repair") && !shown.contains("disaster"), "{shown}");
+        assert_eq!(exit.code(), Some(5), "a script must go on waiting");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_status_on_a_terminal_begins_with_the_verdict() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.agreed_leader().await;

@@ -133,11 +133,14 @@ fn print(
     format: Format,
     width: Option<usize>,
 ) -> io::Result<()> {
+    let is_starting = verdict.is_starting();
     match format {
-        Format::Table => nodes::write(out, lines.iter().map(|line| row(line, human_bytes)).collect(), width),
-        Format::Plain => {
-            lines.iter().try_for_each(|line| writeln!(out, "{}", row(line, |bytes| bytes.to_string()).join("\t")))
+        Format::Table => {
+            nodes::write(out, lines.iter().map(|line| row(line, is_starting, human_bytes)).collect(), width)
         }
+        Format::Plain => lines
+            .iter()
+            .try_for_each(|line| writeln!(out, "{}", row(line, is_starting, |bytes| bytes.to_string()).join("\t"))),
         Format::Json => lines.iter().try_for_each(|line| {
             let mut object = object(line);
             if let Some(expires) = expiry.of(line) {
@@ -249,12 +252,12 @@ mod tests {
     #[test]
     fn voters_under_repair_are_shown_as_such() {
         let repaired = |id| line(id, Ok(Status { under_repair: true, ..up(2, None).unwrap() }));
-        assert_eq!(row(&repaired(2), human_bytes)[3], "under-repair");
+        assert_eq!(row(&repaired(2), false, human_bytes)[3], "under-repair");
         assert_eq!(object(&repaired(2))["role"], "follower");
         let mut learner = line(3, up(2, Some(1)));
         learner.member.as_mut().unwrap().under_repair = true;
         assert_eq!(
-            row(&learner, human_bytes)[3],
+            row(&learner, false, human_bytes)[3],
             "under-repair",
             "the membership marks the node as under repair until it may vote again"
         );
@@ -346,7 +349,7 @@ mod tests {
         let object = object(&down);
         assert_eq!((object["reachable"].as_bool(), object["id"].as_u64()), (Some(false), Some(3)));
         assert!(object["error"].as_str().is_some_and(|error| error.contains("unreachable")));
-        let row = row(&down, human_bytes);
+        let row = row(&down, false, human_bytes);
         assert_eq!((row.len(), row[3].as_str()), (HEADERS.len(), "unreachable"));
     }
 }

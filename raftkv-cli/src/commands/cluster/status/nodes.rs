@@ -3,6 +3,7 @@
 use super::is_under_repair;
 use crate::output::{PADDING, columns_of, human_bytes, printable, table, write_table};
 use client::MemberStatus;
+use client::internal::health::Verdict;
 use std::io::{self, Write};
 
 // The hash is the last column, because scripts that read `-o plain` count fields.
@@ -32,8 +33,8 @@ pub(super) fn write(out: &mut dyn Write, mut rows: Vec<Vec<String>>, width: Opti
 }
 
 /// Returns a row for a terminal.
-pub(super) fn row_with_leader_name(line: &MemberStatus, all: &[MemberStatus]) -> Vec<String> {
-    let mut row = row(line, human_bytes);
+pub(super) fn row_with_leader_name(line: &MemberStatus, all: &[MemberStatus], verdict: &Verdict) -> Vec<String> {
+    let mut row = row(line, verdict.is_starting(), human_bytes);
     let leader = line.status.as_ref().ok().and_then(|status| status.leader);
     if let Some(member) = all.iter().filter_map(|it| it.member.as_ref()).find(|member| Some(member.id) == leader) {
         row[LEADER].clone_from(&member.name);
@@ -70,14 +71,27 @@ fn fit(rows: &mut [Vec<String>], width: Option<usize>) -> Vec<usize> {
     shown
 }
 
-pub(super) fn row(line: &MemberStatus, size: impl Fn(u64) -> String) -> Vec<String> {
+/// Returns the role that Raft gives the node, or the reason why it has none yet.
+fn role<'a>(line: &MemberStatus, of_raft: &'a str, is_starting: bool) -> &'a str {
+    if !is_under_repair(line) {
+        of_raft
+    } else if line.member.as_ref().is_some_and(|member| member.kind == "learner" && !member.under_repair) {
+        "joining"
+    } else if is_starting {
+        "starting"
+    } else {
+        "under-repair"
+    }
+}
+
+pub(super) fn row(line: &MemberStatus, is_starting: bool, size: impl Fn(u64) -> String) -> Vec<String> {
     let dash = || "-".to_owned();
     let id = line.member.as_ref().map(|member| member.id.to_string());
     let name = line.member.as_ref().map(|member| member.name.clone());
     let mut row = vec![id.unwrap_or_else(dash), name.unwrap_or_else(dash), line.address.clone()];
     match &line.status {
         Ok(status) => row.extend([
-            if is_under_repair(line) { "under-repair".to_owned() } else { status.role.clone() },
+            role(line, &status.role, is_starting).to_owned(),
             status.term.to_string(),
             status.leader.map_or_else(dash, |leader| leader.to_string()),
             status.applied.to_string(),

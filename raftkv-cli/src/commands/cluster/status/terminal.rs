@@ -24,7 +24,11 @@ pub(super) fn print(
 ) -> io::Result<()> {
     let certificates = expiry.warnings(lines).into_iter().chain(expiry.rotation()).chain(expiry.insecure.clone());
     print_verdict(out, lines, verdict, certificates, screen)?;
-    nodes::write(out, lines.iter().map(|line| nodes::row_with_leader_name(line, lines)).collect(), screen.width)?;
+    nodes::write(
+        out,
+        lines.iter().map(|line| nodes::row_with_leader_name(line, lines, verdict)).collect(),
+        screen.width,
+    )?;
     let recovery: Vec<String> = verdict::recovery(verdict).map(|line| screen.wrap(&line, "")).collect();
     if recovery.is_empty() { Ok(()) } else { writeln!(out, "\n{}", recovery.join("\n")) }
 }
@@ -45,8 +49,9 @@ pub(crate) fn print_verdict(
         .collect();
     let level = problems.iter().map(|(level, _)| *level).fold(verdict.level, Level::max);
 
+    let (title, level) = if verdict.is_starting() { ("Starting", Level::Warning) } else { (title(level), level) };
     let style = screen.style(level);
-    let summary = screen.wrap(&format!("{}: {}", title(level), by_name(summary(verdict, lines), lines)), "");
+    let summary = screen.wrap(&format!("{title}: {}", by_name(summary(verdict, lines), lines)), "");
     let (headline, next) = summary.split_at(summary.find("\n  try: ").unwrap_or(summary.len()));
     writeln!(out, "{style}{headline}{style:#}{next}\n")?;
     for (level, problem) in &problems {

@@ -41,7 +41,7 @@ function state(cluster, member) {
 	if (trouble && trouble.kinds[0] !== "learner")
 		return member.id === cluster.leader ? `leader, ${trouble.kinds[0]}` : trouble.kinds[0];
 	if (member.id === cluster.leader) return "leader";
-	if (member.under_repair) return "under repair";
+	if (member.under_repair) return "no data yet";
 	if (member.role === "leader") return cluster.roleOf(member);
 	if (member.role?.endsWith("candidate")) return "candidate";
 	const lag = cluster.lag(member);

@@ -53,8 +53,9 @@ const FOLLOW_GAP_MAX = 60;
 export function drawHealth(health, names) {
 	const verdict = health instanceof Error ? null : health;
 	const [title, summary] = verdict ? headlineOf(verdict, names) : ["Health is unknown", ""];
-	const level = verdict ? LEVELS[verdict.level] : "";
-	document.body.dataset.level = verdict?.level ?? "unknown";
+	const isStarting = verdict?.problems[0]?.kind === "starting";
+	const level = isStarting ? "Starting" : verdict ? LEVELS[verdict.level] : "";
+	document.body.dataset.level = isStarting ? "warning" : (verdict?.level ?? "unknown");
 	document.title = `${verdict && verdict.level !== "ok" ? `${level}: ` : ""}${title} · raftkv`;
 	setText(byId("title"), title);
 	byId("title").classList.toggle("long", title.length > TITLE_LONG);
@@ -73,14 +74,14 @@ export function drawHealth(health, names) {
  * @param {Health} verdict
  * @param {string[]} names the names of the members
  */
-function problemItem({ level, message, next, since: time }, { headline }, names) {
+function problemItem({ kind, level, message, next, since: time }, { headline }, names) {
 	const { text, detail } = summarize(message, names);
 	const isHeadline = message === headline;
 	// A command that follows a colon and ends a clause is set as code.
 	const step = next?.replace(/(?<=: )raftkv(-cli)? [^`;,]+(?=;|$)/g, "`$&`");
 	return h(
 		"li",
-		{ "data-level": level },
+		{ "data-level": kind === "starting" ? "warning" : level },
 		!isHeadline && h("p", { class: "message" }, ...withCode(text)),
 		step && h("p", {}, "Next: ", ...withCode(step)),
 		!isHeadline && h("small", {}, `${LEVELS[level]} ${since(time)}`),

@@ -17,6 +17,7 @@ const ELECTED = / is the leader in term (\d+)$/;
 const NO_LEADER = /^no leader is known/;
 const NO_MAJORITY = /^\d+ of \d+ voters respond: no majority/;
 const NO_VOTES = /^\d+ of \d+ voters respond, but/;
+const STARTING = /^the cluster has no data and no leader yet/;
 const NO_DATA = /^it is (waiting for|receiving the data)/;
 
 /**
@@ -77,7 +78,7 @@ export function summarize(message, names) {
 export function noteworthy(events, started, now) {
 	const first = events.find(({ message }) => ELECTED.test(message));
 	const elected = first?.time ?? now;
-	const wasEmpty = events.some(({ time, message }) => time <= elected && message.endsWith("cannot vote yet"));
+	const wasEmpty = events.some(({ time, message }) => time <= elected && isEmpty(message));
 	const isFirstTerm = ELECTED.exec(first?.message ?? "")?.[1] === "1";
 	const isStart = isFirstTerm || (first !== undefined && wasEmpty) || elected - started <= STARTUP;
 	const omitted = new Set();
@@ -103,13 +104,20 @@ export function noteworthy(events, started, now) {
 const resolvedBy = (message) => (message.startsWith(RESOLVED) ? message.slice(RESOLVED.length) : "");
 
 /**
+ * Returns whether a message reports that no voter has data.
+ *
+ * @param {string} message
+ */
+const isEmpty = (message) => STARTING.test(message) || message.endsWith("cannot vote yet");
+
+/**
  * Returns what a message reports as absent: the leader, the majority, a member or a member's data.
  *
  * @param {string} message
  */
 function absenceIn(message) {
 	if (NO_LEADER.test(message)) return "leader";
-	if (NO_MAJORITY.test(message) || NO_VOTES.test(message)) return "majority";
+	if (NO_MAJORITY.test(message) || NO_VOTES.test(message) || STARTING.test(message)) return "majority";
 	const [, name, rest] = OF_MEMBER.exec(message) ?? [];
 	if (name === undefined) return null;
 	return UNREACHABLE.test(rest) ? `member ${name}` : NO_DATA.test(rest) ? `data of ${name}` : null;

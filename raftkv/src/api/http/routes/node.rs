@@ -60,7 +60,7 @@ pub(crate) async fn is_ready(State(api): State<Arc<HttpApi>>, ticket: Ticket) ->
         Some(status) if status.standing == Standing::Removed.name() => "this node was removed from the cluster\n",
         Some(status) if status.standing == Standing::Joining.name() => "this node has not joined the cluster yet\n",
         Some(_) if let Some(fault) = api.diagnostics.certificates.in_use().fault() => fault,
-        Some(status) if status.under_repair => "this node has lost data, and the other nodes are repairing it\n",
+        Some(status) if status.under_repair => "this node is waiting for its data from the other nodes\n",
         Some(status) if status.leader.is_none() => "no leader is known\n",
         Some(_) if ticket.is_behind(AGE_MAX) => "this node has not caught up with the leader yet\n",
         Some(_) if ticket.state().reader().is_migrating() => "a migration from etcd is in progress\n",
