@@ -39,6 +39,9 @@ pub(super) fn outage(all: &[Observation]) -> Option<Problem> {
         "raftkv-cli status again in a second; if the problem persists, check the logs of the nodes that do not respond";
     let (kind, message, next) = if newest.is_none() {
         (Kind::NoMajority, "no node responds".to_owned(), check_logs)
+    } else if total == 0 && statuses(all).all(|status| status.under_repair) {
+        let message = "the node is joining, and has not heard from the cluster yet".to_owned();
+        (Kind::Starting, message, "ask another member with --endpoints; if this persists, check the node's log")
     } else if is_starting(all) {
         (
             Kind::Starting,

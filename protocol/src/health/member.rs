@@ -65,6 +65,9 @@ fn fault(one: &Observation, all: &[Observation], is_outage: bool) -> Option<Find
         return Some(finding(Kind::NotAMember, "it was removed from the cluster", next));
     }
     let Some(member) = &one.member else {
+        if status.under_repair && !all.iter().any(Observation::is_voter) {
+            return Some((Kind::Joining, format!("{} is waiting for a leader to send it the data", status.name), None));
+        }
         let message = format!("{} responds, but is not a member", status.name);
         return (status.leader == 0)
             .then(|| finding(Kind::NotAMember, message, "check its log; if it was removed, stop it"));

@@ -135,7 +135,8 @@ impl Verdict {
         self.problems.first().filter(|problem| problem.level == Level::Failed)
     }
 
-    /// Whether the cluster is new, and only waits for its initial members or its first election.
+    /// Whether the cluster is new, and only waits for its initial members or its first election. A joining node
+    /// that knows no member yet sees the same.
     #[must_use]
     pub fn is_starting(&self) -> bool {
         self.failure().is_some_and(|failure| failure.kind == Kind::Starting)

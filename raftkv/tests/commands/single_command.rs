@@ -100,7 +100,7 @@ async fn init_can_choose_the_unanimous_bootstrap() {
     let mut cluster = Cluster::provision_with(3, &["--bootstrap", "unanimous"]);
     assert!(cluster.nodes.iter().all(|node| !node.data().join("FIRST_START").exists()));
     cluster.nodes[..2].iter_mut().for_each(TestNode::start);
-    cluster.until("{ raftkv-cli status --timeout 2s 2>&1 || true; } | grep 'a new cluster waits for every'").await;
+    cluster.until("{ raftkv-cli status --timeout 2s 2>&1 || true; } | grep 'start the other voters'").await;
     cluster.nodes[2].start();
     cluster.until("raftkv-cli health --strict").await;
 

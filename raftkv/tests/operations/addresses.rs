@@ -80,7 +80,7 @@ async fn nodes_join_and_are_repaired_while_a_moved_member_leads() {
     cluster.nodes[1].kill();
     std::fs::remove_dir_all(cluster.nodes[1].data()).unwrap();
     cluster.nodes[1].start();
-    cluster.nodes[1].logs("this node is repaired").await;
+    cluster.nodes[1].logs("has the data that it was waiting for").await;
     cluster.until_voter("n2").await;
 }
 

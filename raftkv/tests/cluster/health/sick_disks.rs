@@ -81,7 +81,7 @@ async fn a_damaged_leader_hands_over_and_keeps_its_vote_until_the_others_can_spa
     cluster.nodes[absent].start();
     assert_eq!(cluster.nodes[damaged].wait().code(), Some(1));
     cluster.nodes[damaged].start();
-    cluster.nodes[damaged].logs("this node is repaired").await;
+    cluster.nodes[damaged].logs("has the data that it was waiting for").await;
     recovers(&cluster).await;
     cluster.sh(&save_from(&cluster.nodes[damaged]));
 }
@@ -215,7 +215,7 @@ async fn two_followers_that_cannot_apply_keep_their_votes_and_are_repaired_in_tu
         assert_eq!(cluster.nodes[node].wait().code(), Some(1));
         serves(&cluster, leader).await;
         cluster.nodes[node].start();
-        cluster.nodes[node].logs("this node is repaired").await;
+        cluster.nodes[node].logs("has the data that it was waiting for").await;
     }
     recovers(&cluster).await;
 }
