@@ -5,14 +5,21 @@ use crate::common::Cluster;
 use crate::common::bed::Bed;
 use crate::operations::backups::fill;
 
+/// Deleted values count twice until they are flushed, and a quota below the current size is refused. A graceful
+/// shutdown flushes them.
+async fn set_a_quota_that_has_no_room_for_a_copy(cluster: &mut Cluster) {
+    assert!(cluster.nodes[0].stop().success());
+    cluster.start_all().await;
+    cluster.until("raftkv-cli settings set quota_mib 16").await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_rollback_keeps_its_revision_across_a_restart_until_it_has_succeeded() {
     let mut cluster = Cluster::start(1).await;
     cluster.sh("raftkv-cli put color red");
     fill(&cluster, 10);
     cluster.sh("raftkv-cli del --prefix big/; raftkv-cli put color green");
-    // During a flush, the values count both in memory and on disk, and a quota below that size is refused.
-    cluster.until("raftkv-cli settings set quota_mib 16").await;
+    set_a_quota_that_has_no_room_for_a_copy(&mut cluster).await;
     let rollback = "raftkv-cli rollback --prefix big/ --rev 12";
     for option in ["--dry-run", "--yes"] {
         cluster.says(&format!("{rollback} {option}"), 5, "nothing was changed: the rollback writes 10.0 MiB");
@@ -29,10 +36,10 @@ async fn a_refused_rollback_keeps_its_revision_across_a_restart_until_it_has_suc
 
 #[tokio::test(flavor = "multi_thread")]
 async fn early_compaction_stops_at_the_revision_of_a_refused_rollback() {
-    let cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::start(1).await;
     fill(&cluster, 10);
     cluster.sh("raftkv-cli del --prefix big/");
-    cluster.until("raftkv-cli settings set quota_mib 16").await;
+    set_a_quota_that_has_no_room_for_a_copy(&mut cluster).await;
     let rollback = "raftkv-cli rollback --prefix big/ --rev 11 --yes";
     cluster.says(rollback, 5, "nothing was changed");
     cluster.sh("raftkv-cli settings set compact_age_min 1s");
