@@ -1,7 +1,8 @@
 # The entry point for people and for CI. `make` without a target lists all targets.
 #
-# The demo, the tests and the checks use the development profile. Programs that are deployed or
-# measured use the release profile (docs/decisions/0005-builds.md).
+# The demo, the quick tests and the checks use the development profile, and the tests at full size
+# the profile `full`. Programs that are deployed or measured use the release profile
+# (docs/decisions/0005-builds.md).
 
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
@@ -37,7 +38,7 @@ IS_X86_64 := $(filter x86_64,$(shell uname -m))
 demo: build-dev ## Start three nodes and give a tour: put, get, kill the leader, catch up
 	@scripts/demo-tour "$(CARGO_TARGET_DIR)/debug"
 
-test: build-dev ## Run the tests that need only the Rust toolchain, except the long ones
+test: toolchain ## Run the tests that need only the Rust toolchain, except the long ones
 	@scripts/test toolchain
 
 build: toolchain ## Build raftkv and raftkv-cli with the release profile
@@ -122,10 +123,10 @@ check-packages: toolchain ## Package the client and the Raft core, and compile t
 
 ##@ Test with other tools (ONLY=SCENARIO selects scenarios where noted)
 
-test-all: build-dev ## Run `make test` and `make test-tools`
+test-all: toolchain ## Run `make test` and `make test-tools`
 	@scripts/test toolchain tools
 
-test-tools: build-dev ## Install a browser, etcd and other tools, and run the tests that need them
+test-tools: toolchain ## Install a browser, etcd and other tools, and run the tests that need them
 	@scripts/test tools
 
 test-page: build-dev ## Test the dashboard in a browser

@@ -12,7 +12,7 @@ fn from_environment(name: &str, otherwise: u64) -> u64 {
 fn nothing_acknowledged_is_lost_and_everything_meant_to_happen_happens() {
     let threads = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let first = from_environment("SIM_SEED", 1);
-    let campaign = Campaign { first, seeds: from_environment("SIM_SEEDS", 20), threads, keep_going: true };
+    let campaign = Campaign { first, seeds: from_environment("SIM_SEEDS", 6), threads, keep_going: true };
     let outcome = run_campaign(&campaign);
     let failures: Vec<String> = outcome
         .failures
@@ -35,7 +35,7 @@ fn nothing_acknowledged_is_lost_and_everything_meant_to_happen_happens() {
 
 #[test]
 fn one_seed_gives_one_run() {
-    for seed in [7, 8, 9, 10] {
+    for seed in 7..=if std::env::var_os("FULL_TESTS").is_some() { 10 } else { 7 } {
         let (one, other) = (run_caught(seed), run_caught(seed));
         let (one, other) = (one.expect("the seed is good"), other.expect("the seed is good"));
         assert_eq!((one.trace_hash, one.events), (other.trace_hash, other.events), "seed {seed}");

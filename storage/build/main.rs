@@ -1,4 +1,4 @@
-//! Compiles RocksDB once for all profiles, target directories and checkouts.
+//! Compiles RocksDB once with and once without optimization, for all profiles, target directories and checkouts.
 //!
 //! On its own, `librocksdb-sys` compiles RocksDB again for every profile and set of features. The
 //! workspace's `.cargo/config.toml` disables that compilation by setting `ROCKSDB_LIB_DIR` to a

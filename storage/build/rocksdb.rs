@@ -16,7 +16,7 @@ pub(crate) const LIBRARY: &str = "librocksdb.a";
 const GROUP_BYTES_MAX: u64 = 1_000_000;
 
 /// Sources that no read, write, flush or compaction of raftkv spends time in. They are compiled with
-/// `-O1`, which takes less than half as long as `-O2`.
+/// at most `-O1`, which takes less than half as long as `-O2`.
 const RARELY_USED: [&str; 7] =
     ["options/", "table/cuckoo/", "table/plain/", "test_util/", "tools/", "trace_replay/", "utilities/"];
 
@@ -61,6 +61,8 @@ pub(crate) struct RocksDb {
     zstd_headers: PathBuf,
     /// Has no include directories, because their paths differ between profiles.
     settings: cc::Build,
+    /// The optimization level in `settings`.
+    level: u32,
 }
 
 impl RocksDb {
@@ -70,8 +72,9 @@ impl RocksDb {
             return Err(io::Error::other("the shared build supports only 64-bit Linux"));
         }
         let mut settings = cc::Build::new();
-        // Nothing here may depend on the profile. -O2 is the level of RocksDB's own release builds.
-        settings.cpp(true).std("c++20").opt_level(2).debug(false).warnings(false).cargo_metadata(false);
+        // Nothing else may depend on the profile. -O2 is the level of RocksDB's own release builds.
+        let level = if variable("OPT_LEVEL")? == "0" { 0 } else { 2 };
+        settings.cpp(true).std("c++20").opt_level(level).debug(false).warnings(false).cargo_metadata(false);
         settings.flag("-w").flag("-include").flag("cstdint");
         for definition in DEFINITIONS {
             settings.define(definition, "1");
@@ -91,6 +94,7 @@ impl RocksDb {
             lz4_headers: variable("DEP_LZ4_INCLUDE")?.into(),
             zstd_headers: variable("DEP_ZSTD_INCLUDE")?.into(),
             settings,
+            level,
         })
     }
 
@@ -128,7 +132,7 @@ impl RocksDb {
         let mut objects = with_files("often", &often_used)?.try_compile_intermediates().map_err(io::Error::other)?;
         // The linker keeps the first copy of each inline function, so the `-O1` copies come last.
         let mut rest = with_files("rarely", &rarely_used)?;
-        objects.extend(rest.opt_level(1).try_compile_intermediates().map_err(io::Error::other)?);
+        objects.extend(rest.opt_level(self.level.min(1)).try_compile_intermediates().map_err(io::Error::other)?);
         build.objects(objects).try_compile("rocksdb").map_err(io::Error::other)
     }
 

@@ -4,3 +4,8 @@
 
 mod state;
 mod wal;
+
+/// Returns a test's full size if `FULL_TESTS` is set, as in CI, and otherwise an eighth of it.
+fn sized(full: u32) -> u32 {
+    if std::env::var_os("FULL_TESTS").is_some() { full } else { full.div_ceil(8) }
+}

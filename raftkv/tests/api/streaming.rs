@@ -224,6 +224,7 @@ async fn scan_is_streamed(mib: u64) {
 /// The node's memory must not depend on how much data is overwritten or expires at once. If it
 /// loaded, kept and wrote everything as a whole, it would need three times 200 MiB, twice.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn what_is_overwritten_or_ends_takes_little_memory() {
     const KEYS: u32 = 190;
     /// The measured values were 174 to 209 MiB.
@@ -265,6 +266,7 @@ async fn what_is_overwritten_or_ends_takes_little_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn a_scan_takes_little_memory() {
     scan_is_streamed(256).await;
 }

@@ -60,6 +60,7 @@ async fn write(client: Client, writer: u64, stop: Arc<AtomicBool>) -> Vec<(u64, 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn watchers_miss_nothing_while_nodes_are_killed() {
     let mut cluster = Cluster::start(3).await;
     let begin = cluster.client().put(("begin", "")).await.unwrap().revision + 1;

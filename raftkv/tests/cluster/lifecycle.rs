@@ -28,6 +28,7 @@ async fn a_leader_that_is_stopped_hands_over_and_ends_with_zero() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn whoever_asks_a_node_that_is_being_stopped_is_answered_by_another() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client();
@@ -82,6 +83,7 @@ async fn an_empty_log_fits_a_retained_size_that_is_no_larger_than_a_segment() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn a_follower_too_far_behind_gets_a_snapshot() {
     let mut cluster = Cluster::provision(3);
     for node in &mut cluster.nodes {

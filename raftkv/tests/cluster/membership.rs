@@ -214,6 +214,7 @@ async fn an_added_node_serves_https_with_a_certificate_of_its_own() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn a_cluster_grows_replaces_a_node_and_shrinks_under_writes() {
     let mut cluster = Cluster::start(1).await;
     let load = Arc::new(Load::default());
@@ -528,5 +529,5 @@ async fn a_learner_that_lost_its_log_is_repaired_by_the_only_voter() {
     cluster.nodes[1].start();
     promote(&cluster, "n2");
     voters_are(&cluster, &["n1", "n2"]).await;
-    cluster.nodes[1].logs("this node is repaired").await;
+    cluster.nodes[1].logs("has the data that it was waiting for").await;
 }

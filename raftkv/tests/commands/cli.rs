@@ -72,6 +72,7 @@ async fn sizes_are_taken_up_to_the_limit_and_refused_beyond_with_the_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn a_range_too_large_for_one_delete_goes_in_steps_and_with_prev_is_refused() {
     let cluster = Cluster::start(1).await;
     let records: String =

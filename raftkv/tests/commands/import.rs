@@ -95,6 +95,7 @@ async fn verify(clients: &[Client], expected: &BTreeMap<Vec<u8>, Hash>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn real_data_survives_through_every_node_and_a_kill_of_all() {
     let mut cluster = Cluster::start(3).await;
     let clients = [cluster.client_at(0), cluster.client_at(1), cluster.client_at(2)];

@@ -48,6 +48,7 @@ async fn endless_input_is_rejected_with_its_limit() {
 
 /// The files are scaled down with the memory, so that a build without optimizations reads them quickly.
 #[test]
+#[ignore = "slow: make test-all"]
 fn an_import_needs_little_more_memory_than_the_text_of_its_file() {
     const FILE_BYTES: usize = 3 << 20;
     let cluster = Cluster::provision(1);

@@ -20,6 +20,8 @@ pub(crate) fn build_beside(sibling: &str, name: &str) -> Result<PathBuf, String>
             cargo.env_remove(variable);
         }
     }
+    // `scripts/test` sets this to get the duration of each test.
+    cargo.env_remove("RUSTC_BOOTSTRAP");
     let output = cargo.output().map_err(|error| format!("cannot run cargo: {error}"))?;
     if output.status.success() { Ok(directory.join(name)) } else { Err(String::from_utf8_lossy(&output.stderr).into()) }
 }

@@ -62,7 +62,13 @@ impl TestNode {
     /// Takes over the directory of a node that is not running.
     pub fn at(name: &str, folder: PathBuf) -> TestNode {
         let config = Configuration::load(&folder.join(FILE_NAME)).unwrap();
-        TestNode { name: name.to_owned(), folder, config, child: None, machine: None }
+        let mut node = TestNode { name: name.to_owned(), folder, config, child: None, machine: None };
+        // Every start tests whether a few segments could be allocated. With the default size, that
+        // would be much of the suite's work. Release builds keep the default, because they are measured.
+        if cfg!(debug_assertions) {
+            node.set_storage("log_segment_mib", 4);
+        }
+        node
     }
 
     /// Changes a setting in the section `[storage]` of the node's configuration file.

@@ -30,6 +30,7 @@ async fn all_are_at(cluster: &Cluster, format: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn the_last_node_to_be_upgraded_raises_the_format_and_closes_the_way_back() {
     let mut cluster = Cluster::provision(3);
     hold_back(&cluster.nodes[2], true);

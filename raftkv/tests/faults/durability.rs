@@ -50,6 +50,7 @@ async fn contents(client: &client::Client) -> BTreeMap<Vec<u8>, Vec<u8>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn acknowledged_writes_survive_repeated_kills() {
     let mut cluster = Cluster::start(3).await;
     let stop = Arc::new(AtomicBool::new(false));

@@ -9,7 +9,7 @@ const DISPLACED: &str = "was deleted, replaced, moved or hidden by a mount while
 
 /// Waits until a node has been repaired this many times, and all nodes are voters with the same state.
 async fn is_repaired(cluster: &mut Cluster, node: usize, times: usize) {
-    let repairs = || cluster.nodes[node].log().matches("this node is repaired").count();
+    let repairs = || cluster.nodes[node].log().matches("has the data that it was waiting for").count();
     eventually("the repair", async || (repairs() >= times).then_some(())).await;
     cluster.until("raftkv-cli health --strict").await;
     let statuses = cluster.settled().await;
@@ -34,6 +34,7 @@ async fn is_repaired_after(scripts: &[&str], leads: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn a_follower_whose_files_are_deleted_is_repaired() {
     is_repaired_after(&["rm -r data/*", "rm -r data/wal", "rm -r data/state", "mv data moved"], false).await;
 }
@@ -77,7 +78,7 @@ async fn a_node_that_has_read_its_join_token_from_a_pipe_is_repaired() {
     let _node = cluster.spawn(&format!("raftkv join --dir n4 {} - <token", join_address()), "n4.log");
     cluster.until_voter("n4").await;
     cluster.sh("rm -r n4/data/wal");
-    cluster.until("test $(grep -c 'this node is repaired' n4.log) = 2").await;
+    cluster.until("test $(grep -c 'has the data that it was waiting for' n4.log) = 2").await;
     cluster.assert_running();
 }
 

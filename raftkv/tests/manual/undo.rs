@@ -5,6 +5,7 @@ use crate::common::Cluster;
 use std::fs;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn the_commands_that_undo_a_mistake_work() {
     let cluster = Cluster::start(3).await;
     let spare = Cluster::provision_with(1, &[]);

@@ -29,6 +29,7 @@ async fn exit_code(auditor: &mut Background) -> Option<i32> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn receipts_outlive_compaction_leaders_and_members_while_an_auditor_follows() {
     let mut cluster = Cluster::audited(3).await;
     let load = Load::start(&cluster).await;
@@ -130,6 +131,7 @@ async fn a_rewritten_log_is_found_with_one_old_checkpoint() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn a_lost_key_is_replaced_and_a_recovery_is_not_trusted() {
     let mut cluster = Cluster::audited(3).await;
     cluster.sh(&format!("raftkv-cli put color green --receipt green; {AUDIT}"));

@@ -23,6 +23,7 @@ pub(crate) fn age_key(cluster: &Cluster) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn a_backup_from_a_follower_under_load_restores_everything() {
     let mut cluster = Cluster::provision_with(3, &["--key-bytes-max", "9000"]);
     cluster.start_all().await;

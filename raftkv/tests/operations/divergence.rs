@@ -29,6 +29,7 @@ pub(crate) fn flip_bit_on_disk(node: &TestNode) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn a_leader_with_a_flipped_bit_stops_and_is_repaired() {
     let mut cluster = Cluster::start(3).await;
     cluster.sh("raftkv-cli put color green");

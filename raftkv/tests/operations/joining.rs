@@ -56,6 +56,7 @@ async fn replace_first(cluster: &mut Cluster, new: &str, kill: Kill) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn a_cluster_grows_replaces_every_node_and_shrinks_with_a_linearizable_history() {
     let mut cluster = Cluster::start(1).await;
     cluster.sh("rm -r out/ca; raftkv-cli auth enable --become-root");
@@ -96,6 +97,7 @@ async fn the_issuer_outlasts_the_only_member_that_had_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn one_of_seven_is_replaced_with_the_key_of_the_ca() {
     let mut cluster = Cluster::provision(7);
     cluster.nodes.drain(..3);

@@ -35,6 +35,7 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn clients_keep_their_files_and_old_members_are_refused() {
     let mut cluster = Cluster::start(3).await;
     cluster.sh("raftkv-cli auth enable --become-root; raftkv-cli user add ann --role root

@@ -6,6 +6,7 @@ use crate::common::{Cluster, DEADLINE, eventually};
 use transport::proto::client::StatusRequest;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn the_best_survivor_goes_on_and_the_dead_who_return_are_refused() {
     let mut cluster = Cluster::start(5).await;
     cluster.sh("raftkv-cli put color red");

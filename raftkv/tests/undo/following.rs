@@ -34,6 +34,7 @@ pub(crate) fn restore(arguments: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn a_restore_has_the_users_and_settings_of_its_time_and_names_every_bad_file() {
     let cluster = Cluster::start(1).await;
     let follow = format!("raftkv backup --follow --to b --recipient {}", age_key(&cluster));
@@ -89,6 +90,7 @@ async fn a_restore_has_the_users_and_settings_of_its_time_and_names_every_bad_fi
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn a_follower_that_has_fallen_behind_starts_a_new_chain_and_keep_removes_only_whole_chains() {
     let cluster = Cluster::start(1).await;
     let follow = "raftkv backup --follow --to b --keep 2";
@@ -121,6 +123,7 @@ async fn a_follower_that_has_fallen_behind_starts_a_new_chain_and_keep_removes_o
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn a_purge_leaves_no_gap_if_the_node_of_the_follower_is_down() {
     let mut cluster = Cluster::start(3).await;
     let follow = format!("raftkv backup --follow --to b --endpoints {}", cluster.nodes[0].client_address());

@@ -174,7 +174,12 @@ fn check<E: Engine>(reader: &StateReader<E>, model: &Model, queries: &[Query]) {
 }
 
 proptest! {
-    #![proptest_config(Config { cases: 300, rng_seed: RngSeed::Fixed(5), failure_persistence: None, ..Config::default() })]
+    #![proptest_config(Config {
+        cases: crate::sized(300),
+        rng_seed: RngSeed::Fixed(5),
+        failure_persistence: None,
+        ..Config::default()
+    })]
 
     #[test]
     fn changes_in_memory_match_the_model((batches, queries) in cases()) {
@@ -205,7 +210,12 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(Config { cases: 25, rng_seed: RngSeed::Fixed(6), failure_persistence: None, ..Config::default() })]
+    #![proptest_config(Config {
+        cases: crate::sized(25),
+        rng_seed: RngSeed::Fixed(6),
+        failure_persistence: None,
+        ..Config::default()
+    })]
 
     #[test]
     fn changes_in_rocksdb_match_the_model((batches, queries) in cases()) {

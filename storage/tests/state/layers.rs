@@ -178,7 +178,7 @@ fn crashed(log: &[Entry], steps: usize) -> StateMachine<Layered<MemoryEngine>> {
 
 fn seeded(cases: u32) -> ProptestConfig {
     ProptestConfig {
-        cases,
+        cases: crate::sized(cases),
         rng_seed: prop::test_runner::RngSeed::Fixed(1),
         failure_persistence: None,
         ..ProptestConfig::default()

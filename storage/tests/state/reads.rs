@@ -276,22 +276,22 @@ fn a_get_returns_a_revision_at_which_its_value_is_correct() {
 /// the machine affects both.
 #[test]
 fn a_key_with_a_long_history_is_read_as_fast_as_one_with_none() {
-    const REVISIONS: usize = 1_000_000;
     const BATCH: usize = 1_000;
     const BLOCKS: usize = 201;
     const READS: usize = 500;
+    let revisions = crate::sized(1_000_000) as usize;
     let directory = tempfile::tempdir().unwrap();
     let mut machine = rocks(&directory.path().join("db"));
     let batch = vec![put(b"many", b"value"); BATCH];
-    for number in 0..REVISIONS / BATCH {
-        if number == REVISIONS / BATCH / 2 {
+    for number in 0..revisions / BATCH {
+        if number == revisions / BATCH / 2 {
             apply(&mut machine, &[vec![put(b"once", b"value")]]);
         }
         apply(&mut machine, std::slice::from_ref(&batch));
     }
     machine.flush(true).unwrap();
     let reader = machine.reader();
-    assert_eq!(reader.get(b"many", None).unwrap().unwrap().version, REVISIONS as u64);
+    assert_eq!(reader.get(b"many", None).unwrap().unwrap().version, revisions as u64);
     assert_eq!(reader.get(b"once", None).unwrap().unwrap().version, 1);
     let time = |key: &[u8]| {
         let begun = Instant::now();
@@ -309,5 +309,5 @@ fn a_key_with_a_long_history_is_read_as_fast_as_one_with_none() {
         times.sort();
         times[BLOCKS / 2]
     });
-    assert!(many * 2 <= once * 3, "{READS} reads: {many:?} with {REVISIONS} revisions, {once:?} with one");
+    assert!(many * 2 <= once * 3, "{READS} reads: {many:?} with {revisions} revisions, {once:?} with one");
 }

@@ -171,7 +171,7 @@ fn check(seed: u64, operations: &[Operation], crashes: Vec<Crash>) {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 1500,
+        cases: crate::sized(1500),
         failure_persistence: None,
         rng_seed: RngSeed::Fixed(20_260_101),
         ..ProptestConfig::default()

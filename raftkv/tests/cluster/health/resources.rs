@@ -62,7 +62,9 @@ async fn a_small_volume_fills_up_and_recovers_without_a_crash() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_empty_node_takes_little_space_and_its_ballast_grows_with_the_data() {
-    let cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::provision(1);
+    cluster.nodes[0].set_storage("log_segment_mib", 64);
+    cluster.start_all().await;
     let data = cluster.nodes[0].data().display().to_string();
     cluster.client().put(("key", "value")).await.unwrap();
     cluster.until(&format!("test $(stat -c %s '{data}/RESERVE') -ge 8000000")).await;

@@ -41,6 +41,7 @@ async fn a_distant_member_does_not_become_the_leader_when_every_node_restarts() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn leadership_returns_to_the_member_with_the_highest_priority() {
     let mut cluster = Cluster::start(3).await;
     let load = Load::start(&cluster).await;

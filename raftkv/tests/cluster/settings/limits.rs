@@ -140,6 +140,7 @@ async fn a_new_session_stores_as_many_responses_as_the_setting_allows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn a_shorter_age_applies_to_the_history_from_before_the_change() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client();

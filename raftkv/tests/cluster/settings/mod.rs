@@ -34,6 +34,7 @@ async fn verdict_until(cluster: &Cluster, condition: impl Fn(&str) -> bool) -> S
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn the_timeouts_are_raised_and_lowered_without_a_failed_request() {
     let mut cluster = Cluster::provision(3);
     cluster.nodes.iter_mut().for_each(|node| node.set("cluster", "lease_reads", true));

@@ -119,6 +119,7 @@ fn calls(unique: &str) -> Vec<(&'static str, Value, &'static str)> {
 
 /// The calls are sent as JSON, which takes the same code path as gRPC.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn every_user_may_call_what_the_roles_allow_and_nothing_else() {
     let mut cluster = Cluster::start(3).await;
     let follower = (cluster.agreed_leader().await + 1) % 3;

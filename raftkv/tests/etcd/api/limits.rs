@@ -115,6 +115,7 @@ async fn each_page_of_a_list_counts_the_rest_at_its_revision() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn a_client_that_opens_streams_without_end_is_refused() {
     const STREAMS_MAX: usize = 1 << 15;
     const PER_CONNECTION: usize = 4096;

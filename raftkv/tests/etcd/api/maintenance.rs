@@ -90,6 +90,7 @@ async fn etcdctl_saves_a_snapshot_that_verifies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn the_limit_on_deleted_keys_is_a_setting_that_also_holds_for_a_follower() {
     // Each of the keys counts as 1,025 keys because of its value.
     for (setting, fits) in [("", true), ("delete_keys_max = 100000", false)] {

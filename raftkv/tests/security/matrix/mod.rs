@@ -50,6 +50,7 @@ const COSTLY: [Operation; 6] = [
 const COSTLY_REQUESTS_MAX: usize = 6;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make test-all"]
 async fn every_operation_has_its_expected_outcome_for_every_caller_at_every_node() {
     let cases = cases::all();
     let mut fixture = Fixture::start().await;
