@@ -7,7 +7,7 @@
 //! preparation is tried again when the segment is needed. If it fails again, the write that needs
 //! the segment fails. Any other failure is reported by the next call to the log.
 
-use super::factory::Factory;
+use super::factory::{Factory, Successor};
 use super::high_water::HighWater;
 use super::reader::Poison;
 use super::segment::Segment;
@@ -22,9 +22,9 @@ use std::thread::JoinHandle;
 const JOBS_MAX: usize = 64;
 
 pub(super) enum Job {
-    Prepare(u64),
+    Prepare(Successor),
     Take {
-        sequence: u64,
+        next: Successor,
         length_min: u64,
         reply: SyncSender<Result<Arc<Segment>, LogError>>,
     },
@@ -53,8 +53,8 @@ pub(super) struct Worker {
 impl Worker {
     fn run_job(&mut self, job: Job) {
         let result = match job {
-            Job::Prepare(sequence) => {
-                if let Err(error) = self.factory.prepare(sequence) {
+            Job::Prepare(next) => {
+                if let Err(error) = self.factory.prepare(next) {
                     tracing::warn!(
                         error = &error as &dyn std::error::Error,
                         "could not prepare a log segment in advance"
@@ -62,10 +62,10 @@ impl Worker {
                 }
                 Ok(())
             }
-            Job::Take { sequence, length_min, reply } => {
+            Job::Take { next, length_min, reply } => {
                 // The receiver is gone only if the log has been dropped, and then the segment is
                 // not needed.
-                let _ = reply.send(self.factory.take(sequence, length_min));
+                let _ = reply.send(self.factory.take(next, length_min));
                 Ok(())
             }
             // After a failure no segment may be dropped, because even the high-water mark may not
@@ -122,19 +122,24 @@ impl Maintenance {
         }
     }
 
-    /// Prepares segment `sequence` ahead of time, if there is a thread for it.
-    pub(super) fn prepare(&mut self, sequence: u64) {
+    /// Prepares a segment ahead of time, if there is a thread for it.
+    pub(super) fn prepare(&mut self, next: Successor) {
         match self {
             Maintenance::Inline(_) => {}
-            Maintenance::Thread { .. } => self.submit(Job::Prepare(sequence)),
+            Maintenance::Thread { .. } => self.submit(Job::Prepare(next)),
         }
     }
 
-    /// Returns segment `sequence` with at least `length_min` bytes. Waits for it if it was not
+    /// Returns a segment with at least `length_min` bytes. Waits for it if it was not
     /// prepared.
-    pub(super) fn take(&mut self, sequence: u64, length_min: u64, directory: &Path) -> Result<Arc<Segment>, LogError> {
+    pub(super) fn take(
+        &mut self,
+        next: Successor,
+        length_min: u64,
+        directory: &Path,
+    ) -> Result<Arc<Segment>, LogError> {
         let (reply, answer) = sync_channel(1);
-        self.submit(Job::Take { sequence, length_min, reply });
+        self.submit(Job::Take { next, length_min, reply });
         answer
             .recv()
             .unwrap_or_else(|_| Err(LogError::io("prepare a segment in", directory, io::ErrorKind::BrokenPipe.into())))

@@ -13,9 +13,6 @@ use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The first segment has this length, and each later one twice the length of its predecessor, up to
-/// the configured length. An almost empty log then takes little disk space, and starts quickly.
-const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
 const ZEROS_BYTES: usize = 1 << 20;
 static ZEROS: [u8; ZEROS_BYTES] = [0; ZEROS_BYTES];
 
@@ -38,6 +35,32 @@ fn fill_with_zeros(file: &dyn DiskFile, length: u64) -> io::Result<()> {
         file.sync()?;
     }
     Ok(())
+}
+
+/// The segment that continues the log. Segments start small and double up to the configured length, so that an
+/// almost empty log takes little disk space.
+#[derive(Clone, Copy)]
+pub(super) struct Successor {
+    pub(super) sequence: u64,
+    length: u64,
+}
+
+impl Successor {
+    const FIRST: Successor = Successor { sequence: 1, length: 1 << 20 };
+
+    /// Continues a log whose last segment has filled up.
+    pub(super) fn larger(last: Option<&Arc<Segment>>) -> Successor {
+        let same = Successor::same(last);
+        Successor { length: if last.is_some() { 2 * same.length } else { same.length }, ..same }
+    }
+
+    /// Continues a log that does not need more space.
+    pub(super) fn same(last: Option<&Arc<Segment>>) -> Successor {
+        last.map_or(Successor::FIRST, |last| Successor {
+            sequence: last.header.sequence + 1,
+            length: last.header.length,
+        })
+    }
 }
 
 /// Creates segments. Used by one thread.
@@ -65,16 +88,16 @@ impl Factory {
         Factory { disk, config, spares, next_spare, prepared: None, bytes }
     }
 
-    /// Creates segment `sequence` ahead of its use.
-    pub(super) fn prepare(&mut self, sequence: u64) -> Result<(), LogError> {
-        let segment = self.take(sequence, 0)?;
+    /// Creates a segment ahead of its use.
+    pub(super) fn prepare(&mut self, next: Successor) -> Result<(), LogError> {
+        let segment = self.take(next, 0)?;
         self.prepared = Some(segment);
         Ok(())
     }
 
-    /// Returns segment `sequence` with capacity for at least `length_min` bytes, including the file
-    /// header.
-    pub(super) fn take(&mut self, sequence: u64, length_min: u64) -> Result<Arc<Segment>, LogError> {
+    /// Returns a segment with capacity for at least `length_min` bytes, including the file header.
+    pub(super) fn take(&mut self, next: Successor, length_min: u64) -> Result<Arc<Segment>, LogError> {
+        let sequence = next.sequence;
         if let Some(prepared) = self.prepared.take() {
             if prepared.header.sequence == sequence && prepared.header.length >= length_min {
                 return Ok(prepared);
@@ -87,9 +110,7 @@ impl Factory {
         if let Some(spare) = self.spares.pop_if(|_| length_min <= full) {
             return self.reuse(&spare, sequence, full);
         }
-        let doublings = u32::try_from(sequence - 1).unwrap_or(u32::MAX);
-        let grown = FIRST_SEGMENT_BYTES.saturating_mul(2u64.saturating_pow(doublings));
-        self.create(sequence, grown.min(full).max(length_min).next_multiple_of(FIRST_RECORD))
+        self.create(sequence, next.length.min(full).max(length_min).next_multiple_of(FIRST_RECORD))
     }
 
     fn reuse(&self, spare: &str, sequence: u64, length: u64) -> Result<Arc<Segment>, LogError> {

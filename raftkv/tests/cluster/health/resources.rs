@@ -67,6 +67,8 @@ async fn an_empty_node_takes_little_space_and_its_ballast_grows_with_the_data() 
     cluster.start_all().await;
     let data = cluster.nodes[0].data().display().to_string();
     cluster.client().put(("key", "value")).await.unwrap();
+    // A purge begins a new segment, although the log needs no more space.
+    cluster.sh("for i in 1 2 3 4; do raftkv-cli put key $i; raftkv-cli compact --at now --purge; done");
     cluster.until(&format!("test $(stat -c %s '{data}/RESERVE') -ge 8000000")).await;
     let used_mib: u32 = cluster.sh(&format!("du -sm '{data}' | cut -f 1")).trim().parse().unwrap();
     assert!(used_mib <= 32, "{used_mib} MiB");

@@ -8,7 +8,7 @@ use super::contents::{RecordItem, hard_state_violation};
 use super::disk::{Disk, RealDisk};
 use super::encode::{Encoder, Part, Placement, split};
 use super::error::{LogError, OpenError};
-use super::factory::Factory;
+use super::factory::{Factory, Successor};
 use super::format::{FIRST_RECORD, Head, SegmentEnd};
 use super::high_water::{HighWater, Mark};
 use super::reader::{Poison, Shared};
@@ -82,7 +82,7 @@ impl SegmentedLog {
         let spares = found.spares.into_iter().map(|(_, name)| name).collect();
         let factory = Factory::new(Arc::clone(&disk), config, spares, next_spare, Arc::clone(&bytes));
         let offset = found.active.as_ref().map_or(FIRST_RECORD, |active| active.end());
-        let next = found.segments.last().map_or(1, |segment| segment.header.sequence + 1);
+        let next = Successor::larger(found.segments.last());
         let poison = Arc::new(Poison::default());
         let mut maintenance =
             Maintenance::start(factory, high_water.clone(), Arc::clone(&poison), config.preparation, &directory)?;
@@ -118,7 +118,7 @@ impl SegmentedLog {
     fn try_commit(&mut self, new_segment: bool, mut parts: Vec<Part<'_>>, last: LogIndex) -> Result<(), LogError> {
         let bytes: u64 = parts.iter().map(Part::span).sum();
         if new_segment || self.segments.back().is_none_or(|segment| self.offset + bytes > segment.header.length) {
-            let head = self.roll(bytes)?;
+            let head = self.roll(bytes, new_segment)?;
             parts.insert(0, Part::Head(head));
         }
         let segment = Arc::clone(self.segments.back().expect("rolled to one above, if there was none"));
@@ -150,11 +150,11 @@ impl SegmentedLog {
 
     /// Continues in the next segment, with capacity for a write of `bytes`. Returns the head that
     /// must precede the write.
-    fn roll(&mut self, bytes: u64) -> Result<Head, LogError> {
+    fn roll(&mut self, bytes: u64, is_early: bool) -> Result<Head, LogError> {
         let full = self.segments.back().map(|segment| segment.header);
-        let sequence = full.map_or(1, |header| header.sequence + 1);
+        let next = if is_early { Successor::same } else { Successor::larger }(self.segments.back());
         let needed = FIRST_RECORD + Part::Head(Head::default()).span() + bytes;
-        let next = self.maintenance.take(sequence, needed, &self.directory)?;
+        let next = self.maintenance.take(next, needed, &self.directory)?;
         let previous = full.map_or(SegmentEnd::default(), |header| SegmentEnd {
             epoch: header.epoch,
             offset: self.offset,
@@ -163,7 +163,7 @@ impl SegmentedLog {
         self.segments.push_back(next);
         self.offset = FIRST_RECORD;
         self.maintenance.sync_high_water();
-        self.maintenance.prepare(sequence + 1);
+        self.maintenance.prepare(Successor::larger(self.segments.back()));
         let contents = self.shared.contents();
         let last = contents.last_position();
         Ok(Head { hard_state: contents.hard_state, start: contents.start, last, previous })

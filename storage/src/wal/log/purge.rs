@@ -6,6 +6,7 @@
 use super::SegmentedLog;
 use crate::wal::encode::Part;
 use crate::wal::error::LogError;
+use crate::wal::factory::Successor;
 
 /// The steps of a purge, in order. A compaction of all entries that were written before them completes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +26,7 @@ impl SegmentedLog {
             PurgeStep::Prepare => {
                 self.purged_through = active;
                 self.maintenance.discard_spares();
-                self.maintenance.prepare(active + 1);
+                self.maintenance.prepare(Successor::same(self.segments.back()));
             }
             PurgeStep::Roll => {
                 if active <= self.purged_through {
