@@ -22,8 +22,7 @@ pub(super) fn is_all_empty(all: &[Observation]) -> bool {
 /// Whether the nodes that respond are empty because they are new. A node that is under repair for any other
 /// reason has lost its data, or lacks its marker.
 pub(super) fn is_starting(all: &[Observation]) -> bool {
-    let is_new = |one: &Observation| one.is_joining() || one.report.as_ref().is_some_and(|it| it.awaits_bootstrap);
-    is_all_empty(all) && all.iter().all(|one| !one.is_under_repair() || is_new(one))
+    is_all_empty(all) && all.iter().all(|one| !one.is_under_repair() || one.is_new())
 }
 
 /// Finds the reason why no write can be committed. For a write, a leader must be known in the newest
@@ -39,9 +38,18 @@ pub(super) fn outage(all: &[Observation]) -> Option<Problem> {
         "raftkv-cli status again in a second; if the problem persists, check the logs of the nodes that do not respond";
     let (kind, message, next) = if newest.is_none() {
         (Kind::NoMajority, "no node responds".to_owned(), check_logs)
+    } else if total == 0 && all.iter().all(|one| one.status.is_none() || one.is_new()) {
+        (
+            Kind::Starting,
+            "the node is joining, and has not heard from the cluster yet".to_owned(),
+            "ask another member with --endpoints; if this node is not new, see \"A node has damaged or missing data\" in docs/operations/troubleshooting.md",
+        )
     } else if total == 0 && statuses(all).all(|status| status.under_repair) {
-        let message = "the node is joining, and has not heard from the cluster yet".to_owned();
-        (Kind::Starting, message, "ask another member with --endpoints; if this persists, check the node's log")
+        (
+            Kind::NoMajority,
+            "the nodes that respond have lost their data, and have not heard from the cluster".to_owned(),
+            "start the other voters; if a majority has lost its data, see \"Disaster recovery\" in docs/operations/disaster-recovery.md",
+        )
     } else if is_starting(all) {
         (
             Kind::Starting,

@@ -66,7 +66,8 @@ fn fault(one: &Observation, all: &[Observation], is_outage: bool) -> Option<Find
     }
     let Some(member) = &one.member else {
         if status.under_repair && !all.iter().any(Observation::is_voter) {
-            return Some((Kind::Joining, format!("{} is waiting for a leader to send it the data", status.name), None));
+            let kind = if one.is_new() { Kind::Joining } else { Kind::UnderRepair };
+            return Some((kind, format!("{} is waiting for a leader to send it the data", status.name), None));
         }
         let message = format!("{} responds, but is not a member", status.name);
         return (status.leader == 0)

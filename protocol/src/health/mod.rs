@@ -248,6 +248,10 @@ impl Observation {
         self.is_under_repair() && self.member.as_ref().is_some_and(|it| it.kind == "learner" && !it.under_repair)
     }
 
+    fn is_new(&self) -> bool {
+        self.report.as_ref().is_some_and(|report| report.is_new)
+    }
+
     fn id(&self) -> Option<u64> {
         self.member.as_ref().map(|member| member.id)
     }

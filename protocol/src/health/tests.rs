@@ -175,7 +175,7 @@ fn a_new_cluster_that_waits_for_a_member_is_starting() {
             (started + 1..=3).for_each(|id| stop(all, id));
             for id in 1..=started {
                 *status(all, id) = StatusReply { under_repair: is_unanimous, ..StatusReply::default() };
-                report(all, id).awaits_bootstrap = is_unanimous;
+                report(all, id).is_new = is_unanimous;
             }
         });
         assert!(verdict.is_starting() && verdict.level == Level::Failed, "scripts wait for it: {verdict:?}");
@@ -188,7 +188,7 @@ fn a_cluster_with_a_trace_of_data_is_not_starting() {
     let beside_a_new_node = |other: StatusReply| {
         after(3, |all| {
             *status(all, 1) = StatusReply { under_repair: true, ..StatusReply::default() };
-            report(all, 1).awaits_bootstrap = true;
+            report(all, 1).is_new = true;
             *status(all, 2) = other;
             stop(all, 3);
         })
@@ -197,6 +197,20 @@ fn a_cluster_with_a_trace_of_data_is_not_starting() {
     let crashed = StatusReply { log_last: 8, ..StatusReply::default() };
     for verdict in [damaged, crashed].map(beside_a_new_node) {
         assert!(!verdict.is_starting() && words(&verdict).contains("disaster recovery"), "{verdict:?}");
+    }
+}
+
+#[test]
+fn nodes_that_know_no_member_are_starting_only_if_none_has_found_a_loss() {
+    for is_damaged in [false, true] {
+        let verdict = after(2, |all| {
+            for id in 1..=2 {
+                all[id - 1].member = None;
+                *status(all, id) = StatusReply { under_repair: true, ..StatusReply::default() };
+                report(all, id).is_new = id == 1 || !is_damaged;
+            }
+        });
+        assert_eq!((verdict.is_starting(), words(&verdict).contains("disaster")), (!is_damaged, is_damaged));
     }
 }
 

@@ -120,7 +120,8 @@ impl Handles {
         let service = Service::new(config.requests(), Arc::new(ServerHost::new(config, node.clone())))
             .with_capacity(node.memory.capacity(config.api.delete_keys_max));
         let executor = Executor::new(service, node.clone(), certificates.credentials().clone());
-        let started_empty = recovered.directories.needs_confirmations();
+        let is_planned = config.cluster.joining || recovered.directories.needs_confirmations();
+        let started_empty = is_planned && !crate::node::disk::quarantine::is_used(&config.node.data_dir);
         let health = Arc::new(Health::new(node, metrics.clone(), recovered.disk.clone(), started_empty));
         Handles { clock, first_timestamp, metrics, executor, health, certificates }
     }

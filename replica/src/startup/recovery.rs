@@ -234,7 +234,7 @@ impl<P: NodeStorage> Recovery<'_, P> {
         }
         self.repair.begin(number()).map_err(|source| self.directory_error(source))?;
         if self.provisioned.joining {
-            tracing::warn!(
+            tracing::info!(
                 data_dir = %self.node_storage.path().display(),
                 "the data directory is empty: even if this node has never run, it does not vote until the other members have admitted it"
             );

@@ -123,7 +123,8 @@ pub(crate) async fn run(arguments: &DoctorArguments, globals: &Globals) -> Resul
     if faults.is_empty() && verdict.level < Level::Degraded {
         return Ok(());
     }
-    Err(Failure::new(Code::Unavailable, "the cluster has faults").with_next("fix the faults above, and run this again"))
+    let cause = if verdict.is_starting() { "the cluster has not finished starting" } else { "the cluster has faults" };
+    Err(Failure::new(Code::Unavailable, cause).with_next("fix the faults above, and run this again"))
 }
 
 /// Removes the unreachable members from the problems, if the test of their link has found the cause.

@@ -43,6 +43,11 @@ pub fn set_aside(data_dir: &Path, loss: Loss) -> Result<PathBuf, StartError> {
     Ok(aside)
 }
 
+/// Whether files have been set aside, which shows that the node has had data.
+pub(crate) fn is_used(data_dir: &Path) -> bool {
+    (1..=DAMAGED_MAX).any(|number| data_dir.join(format!("damaged-{number}")).exists())
+}
+
 /// Moves the files of a mounted disk into a subdirectory on that disk, and returns the
 /// subdirectory's name.
 fn empty_mount(mount: &Path) -> io::Result<String> {

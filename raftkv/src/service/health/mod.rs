@@ -34,7 +34,7 @@ pub(crate) struct Health {
     pub(crate) links: Mutex<Vec<LinkInUse>>,
     metrics: Arc<Metrics>,
     node: Arc<LocalNode>,
-    /// Whether the node has started without data in the bootstrap mode `unanimous`.
+    /// Whether a start without data is expected of this node, and nothing shows that it has had any.
     started_empty: bool,
     commits: Mutex<Commits>,
     /// When the latest backup was stored, in seconds since 1970.

@@ -75,7 +75,7 @@ fn fit(rows: &mut [Vec<String>], width: Option<usize>) -> Vec<usize> {
 fn role<'a>(line: &MemberStatus, of_raft: &'a str, is_starting: bool) -> &'a str {
     if !is_under_repair(line) {
         of_raft
-    } else if line.member.as_ref().is_none_or(|member| member.kind == "learner" && !member.under_repair) {
+    } else if line.member.as_ref().map_or(is_starting, |member| member.kind == "learner" && !member.under_repair) {
         "joining"
     } else if is_starting {
         "starting"
