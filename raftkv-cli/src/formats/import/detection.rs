@@ -6,7 +6,7 @@
 //! Java properties resemble the other formats, so only their extension selects them. `--format` overrides
 //! everything.
 
-use super::{HEADER_BYTES, HEADER_LINES, Options, Problem, TEXT_BYTES_MAX, csv, env, excerpt, read_line, utf8};
+use super::{HEADER_BYTES, HEADER_LINES, Options, Problem, TEXT_BYTES_MAX, csv, env, excerpt, ndjson, read_line, utf8};
 use clap::ValueEnum;
 use std::fmt;
 use std::io::BufRead;
@@ -83,7 +83,9 @@ pub(super) fn syntax_of(
     let is_json = first.starts_with(['{', '[']) && !env::is_section(first);
     // The title above a CSV header may begin with a bracket.
     let may_be_title = options.extension == Some(FileFormat::Csv) && !first.starts_with("{\"");
-    let is_by_extension = |it: &FileFormat| matches!(it, FileFormat::Yaml | FileFormat::Toml | FileFormat::Properties);
+    let is_export = ndjson::is_first_line(first, &mut Vec::new()) || first.starts_with("key,value");
+    let is_by_extension =
+        |it: &FileFormat| !is_export && matches!(it, FileFormat::Yaml | FileFormat::Toml | FileFormat::Properties);
     let by_columns = options.columns.are_named().then_some(FileFormat::Csv);
     let format = options.format.or(options.extension.filter(is_by_extension)).or(by_columns);
     match format {

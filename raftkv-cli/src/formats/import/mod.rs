@@ -175,7 +175,9 @@ pub(crate) fn read(input: impl Read, options: Options, take: PairSink<'_>) -> Re
         }
         Syntax::Properties => {
             let text = read_all(input, Vec::new(), TEXT_BYTES_MAX)?;
-            check_and_deliver(take, &mut summary, |take, _| properties::read(&text, take))?;
+            check_and_deliver(take, &mut summary, |take, summary| {
+                properties::read(&text, take, &mut summary.warnings)
+            })?;
             FileFormat::Properties
         }
         Syntax::Json => read_json(BufReader::new(BoundedStrings::new(input)), &options, take, &mut summary)?,

@@ -1,4 +1,6 @@
 //! Java properties, as `java.util.Properties.load` reads them from text. Keys keep their dots.
+//!
+//! The crate `java-properties` is not used, because it rejects the two escapes with which Java writes an emoji.
 
 use super::pair::Pair;
 use super::{PairSink, Problem};
@@ -7,7 +9,8 @@ use std::borrow::Cow;
 const BLANKS: [char; 3] = [' ', '\t', '\x0c'];
 
 /// Passes the key-value pairs of a file to `take`.
-pub(super) fn read(text: &str, take: PairSink<'_>) -> Result<(), Problem> {
+pub(super) fn read(text: &str, take: PairSink<'_>, warnings: &mut Vec<String>) -> Result<(), Problem> {
+    let mut doubts = Vec::new();
     let lines = text.split('\n').flat_map(|line| line.strip_suffix('\r').unwrap_or(line).split('\r'));
     let mut lines = lines.map(|line| line.trim_start_matches(BLANKS)).zip(1..);
     while let Some((first, number)) = lines.next() {
@@ -25,12 +28,34 @@ pub(super) fn read(text: &str, take: PairSink<'_>) -> Result<(), Problem> {
             continue;
         }
         let (key, value) = split(&line);
+        if let Some(doubt) = doubt_about(key, value).filter(|doubt| !doubts.contains(doubt)) {
+            doubts.push(doubt);
+            warnings.push(format!("line {number}: {doubt}"));
+        }
         let pair = unescape(key).and_then(|key| Pair::new(key, unescape(value)?));
         if !take(number, pair.map_err(|cause| Problem::new(number, cause))?) {
             break;
         }
     }
     Ok(())
+}
+
+/// Describes what Java reads differently than the author of a line has probably meant it.
+fn doubt_about(key: &str, value: &str) -> Option<&'static str> {
+    let drops_backslash = |part: &str| part.split('\\').skip(1).any(|rest| rest.starts_with(is_never_escaped));
+    if key.starts_with(['[', '`']) && value.is_empty() {
+        Some("properties have no sections, so this line becomes a key")
+    } else if value.split(r"\\").any(drops_backslash) {
+        Some(r"a single backslash is dropped, as in Java; write `\\` to keep it")
+    } else if value.len() > 1 && value.starts_with('"') && value.ends_with('"') {
+        Some("quotes are part of the value, as in Java")
+    } else {
+        None
+    }
+}
+
+fn is_never_escaped(character: char) -> bool {
+    character.is_alphanumeric() && !"tnrfu".contains(character)
 }
 
 /// The key ends at the first `=`, `:` or blank that has no backslash before it.
@@ -80,11 +105,19 @@ mod tests {
 
     fn pairs(text: &str) -> Result<Vec<String>, Problem> {
         let mut found = Vec::new();
-        read(text, &mut |_, pair| {
+        let mut take = |_, pair: Pair| {
             found.push(String::from_utf8([&pair.key[..], b"|", &pair.value].concat()).unwrap());
             true
-        })
-        .map(|()| found)
+        };
+        read(text, &mut take, &mut Vec::new()).map(|()| found)
+    }
+
+    #[test]
+    fn what_was_probably_not_meant_gets_one_warning() {
+        let mut warnings = Vec::new();
+        let text = "a=D:\\\\data\\t\n[db]\nb=D:\\data\nc=\"x\"\nd=D:\\data\n";
+        read(text, &mut |_, _| true, &mut warnings).unwrap();
+        assert_eq!(warnings.iter().map(|it| &it[..6]).collect::<Vec<_>>(), ["line 2", "line 3", "line 4"]);
     }
 
     #[test]

@@ -457,3 +457,13 @@ fn a_value_that_was_probably_not_meant_gets_a_warning() {
     }
     assert_eq!(values_with("A=it's # a comment\n", Options::default()).unwrap(), ["it's"]);
 }
+
+#[test]
+fn an_export_is_read_under_any_name() {
+    for name in ["a.yaml", "a.toml", "a.properties"] {
+        for text in ["{\"key\":\"a\",\"value\":\"1\"}\n{\"key\":\"b\",\"value\":\"2\"}\n", "key,value\na,1\nb,2\n"] {
+            let options = Options { extension: FileFormat::of_path(name.as_ref()), ..Options::default() };
+            assert_eq!(values_with(text, options).unwrap(), ["1", "2"], "{name}: {text}");
+        }
+    }
+}

@@ -67,6 +67,14 @@ fn a_file_beyond_a_limit_or_with_an_error_imports_nothing() {
     for (name, text, cause) in [
         ("a.yaml", doubling, "expands to more than"),
         ("a.yaml", "a0: &a0 x\n".to_owned() + &repeated(|n| format!("a{n}: &a{n} [*a{}]\n", n - 1)), "levels deep"),
+        (
+            "a.yaml",
+            format!("e: &e {{}}\nl: &l [{}]\nm:\n{}", "*e,".repeat(2000), "- <<: *l\n".repeat(2000)),
+            "copy more",
+        ),
+        ("a.yaml", format!("a: &a {}\nm:\n{}", "x".repeat(100_000), "- {*a : 1}\n".repeat(2000)), "copy more"),
+        ("a.yaml", "db:\n\u{a0}\u{a0}host: a\n".to_owned(), "line 2: the line is indented with no-break spaces"),
+        ("a.toml", format!("a={}1{}", format!("{{{}a=", "a.".repeat(78)).repeat(78), "}".repeat(78)), "levels deep"),
         ("a.yaml", "a: &a [*a]\n".to_owned(), "its own section"),
         ("a.yaml", "a: 1\n---\nb: 2\n".to_owned(), "line 3: the file has a second document"),
         ("a.yaml", "a: 1\nb: {{ name }}\n".to_owned(), "line 2: a key is a section"),

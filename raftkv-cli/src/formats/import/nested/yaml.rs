@@ -29,13 +29,30 @@ enum Kind {
     Sequence,
 }
 
+/// A name counts as one more key for each this many bytes.
+const NAME_BYTES: usize = 64;
+
+/// Counts the keys that building the tree copies. Aliases make that far more than the file contains.
+#[derive(Default)]
+struct Copied(usize);
+
+impl Copied {
+    fn add(&mut self, count: usize, line: u64) -> Result<(), Problem> {
+        self.0 += count;
+        match self.0 {
+            0..=VALUES_MAX => Ok(()),
+            _ => Err(Problem::new(line, format!("aliases and `<<` copy more than {VALUES_MAX} keys"))),
+        }
+    }
+}
+
 /// Returns `None` if the file has only comments.
 pub(super) fn parse(text: &str, warnings: &mut Vec<String>) -> Result<Option<Rc<Node>>, Problem> {
     let mut open: Vec<Open> = Vec::new();
     let mut anchors: HashMap<usize, Item> = HashMap::new();
     let mut root = None;
     let mut first_tag = None;
-    let mut merged_count = 0;
+    let mut copied = Copied::default();
     for parsed in Parser::new_from_str(text) {
         let (event, span) = parsed.map_err(|error| {
             let problem = Problem::new(error.marker().line() as u64, format!("invalid YAML: {}", error.info()));
@@ -52,6 +69,11 @@ pub(super) fn parse(text: &str, warnings: &mut Vec<String>) -> Result<Option<Rc<
         let (item, anchor) = match event {
             Event::Scalar(text, style, anchor, _) => {
                 let is_plain = style == ScalarStyle::Plain;
+                let is_key = open.last().is_some_and(|parent| parent.is_mapping && parent.items.len() % 2 == 0);
+                if is_key && is_plain && text.starts_with('\u{a0}') {
+                    return Err(Problem::new(line, "the line is indented with no-break spaces, as on a web page")
+                        .with_next("replace them with ordinary spaces"));
+                }
                 // The parser reports a value that is left out as `~`.
                 let text = if is_plain && span.is_empty() { "" } else { &text[..] };
                 let kind = if is_plain && text == "<<" { Kind::MergeKey } else { Kind::Scalar };
@@ -72,7 +94,7 @@ pub(super) fn parse(text: &str, warnings: &mut Vec<String>) -> Result<Option<Rc<
             Event::MappingEnd | Event::SequenceEnd => {
                 let ended = open.pop().expect("the parser ends only what it has started");
                 let anchor = ended.anchor;
-                (ended.close(&mut merged_count)?, anchor)
+                (ended.close(&mut copied)?, anchor)
             }
             Event::Nothing | Event::StreamStart | Event::StreamEnd | Event::DocumentStart(_) | Event::DocumentEnd => {
                 continue;
@@ -95,7 +117,7 @@ pub(super) fn parse(text: &str, warnings: &mut Vec<String>) -> Result<Option<Rc<
 }
 
 impl Open {
-    fn close(self, merged_count: &mut usize) -> Result<Item, Problem> {
+    fn close(self, copied: &mut Copied) -> Result<Item, Problem> {
         if !self.is_mapping {
             let node = Node::list(self.line, self.items.into_iter().map(|item| item.node).collect())?;
             return Ok(Item { node, kind: Kind::Sequence });
@@ -105,10 +127,14 @@ impl Open {
         for [key, value] in self.items.as_chunks().0 {
             match (&key.node.content, &value.node.content) {
                 (_, Content::Folder(list)) if key.kind == Kind::MergeKey && value.kind == Kind::Sequence => {
+                    copied.add(list.len(), self.line)?;
                     sources.extend(list.iter().map(|(_, node)| &**node));
                 }
                 _ if key.kind == Kind::MergeKey => sources.push(&value.node),
-                (Content::Value(name), _) => entries.push((name[..].into(), value.node.clone())),
+                (Content::Value(name), _) => {
+                    copied.add(name.len() / NAME_BYTES, self.line)?;
+                    entries.push((name[..].into(), value.node.clone()));
+                }
                 (Content::Folder(_), _) => {
                     return Err(Problem::new(key.node.line, "a key is a section or a list")
                         .with_next("put quotes around text that begins with { or [, such as a template"));
@@ -121,10 +147,7 @@ impl Open {
             let Content::Folder(merged) = &source.content else {
                 return Err(Problem::new(self.line, "`<<` is followed by a value instead of a section"));
             };
-            *merged_count += merged.iter().map(|(name, _)| 1 + name.len() / 64).sum::<usize>();
-            if *merged_count > VALUES_MAX {
-                return Err(Problem::new(self.line, format!("`<<` copies more than {VALUES_MAX} keys")));
-            }
+            copied.add(merged.iter().map(|(name, _)| 1 + name.len() / NAME_BYTES).sum(), self.line)?;
             entries.extend(merged.iter().filter(|(name, _)| names.insert(name.clone())).cloned());
         }
         Ok(Item { node: Node::folder(self.line, entries)?, kind: Kind::Mapping })
