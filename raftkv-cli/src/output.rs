@@ -12,8 +12,11 @@ use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 use std::time::Duration;
 use terminal_size::Width;
 
+use client::internal::formats::wrapped;
 pub(crate) use client::internal::formats::{affects_terminal, columns_of, printable};
 
+/// The programs that advice tells the user to run.
+const PROGRAMS: [&str; 3] = ["raftkv", "etcdctl", "systemctl"];
 /// The size of the output buffer.
 const BUFFER_BYTES: usize = 64 << 10;
 /// The number of spaces around each column of a table.
@@ -156,33 +159,30 @@ pub(crate) fn print_prompt(question: &str) {
 
 /// Prints a message to standard error. Messages quote keys and names, so they are escaped.
 pub(crate) fn print_stderr(message: &str) {
+    let message = if message.starts_with("warning: ") { &fit_to_stderr(message) } else { message };
     // A closed standard error is not a failure of the command.
     let _written = Escaping(io::stderr()).write_all(format!("{message}\n").as_bytes());
 }
 
-/// Prints an error. On a terminal, its description breaks between words. The advice is left alone, because it may be a
-/// command to copy.
+/// Prints an error.
 pub(crate) fn print_failure(failure: &Failure) {
-    let text = failure.to_string();
-    let width = terminal_size::terminal_size_of(io::stderr()).map(|(Width(columns), _)| usize::from(columns));
-    let (description, rest) = text.split_at(text.find('\n').unwrap_or(text.len()));
-    print_stderr(&(wrapped(description, width.filter(|width| *width > 0).unwrap_or(usize::MAX)) + rest));
+    print_stderr(&fit_to_stderr(&failure.to_string()));
 }
 
-/// Indents the further lines. A word that is too long for a line is not split.
-fn wrapped(text: &str, width: usize) -> String {
-    let mut result = String::new();
-    let mut used = 0;
-    for word in text.split(' ') {
-        let separator = match used {
-            0 => "",
-            _ if used + 1 + columns_of(word) > width => "\n  ",
-            _ => " ",
-        };
-        used = columns_of(word) + if separator.starts_with('\n') { 2 } else { used + separator.len() };
-        result.extend([separator, word]);
-    }
-    result
+/// Breaks a message between words if standard error is a terminal.
+pub(crate) fn fit_to_stderr(message: &str) -> String {
+    let width = terminal_size::terminal_size_of(io::stderr()).map(|(Width(columns), _)| usize::from(columns));
+    fitted(message, width.filter(|width| *width > 0).unwrap_or(usize::MAX))
+}
+
+/// Leaves advice alone if it may contain a command to copy.
+fn fitted(message: &str, width: usize) -> String {
+    let fit = |(number, line): (usize, &str)| match line.strip_prefix("  try: ") {
+        _ if number == 0 => wrapped(line, width),
+        Some(advice) if !PROGRAMS.iter().any(|program| advice.contains(program)) => wrapped(line, width),
+        Some(_) | None => line.to_owned(),
+    };
+    message.split('\n').enumerate().map(fit).collect::<Vec<_>>().join("\n")
 }
 
 /// Returns a table without border lines, which people can read and tools such as `cut` can split.
@@ -338,9 +338,11 @@ mod tests {
     }
 
     #[test]
-    fn an_error_breaks_between_words() {
-        assert_eq!(wrapped("error: one two /a/long/path end", 14), "error: one two\n  /a/long/path\n  end");
-        assert_eq!(wrapped("error:  as it is", usize::MAX), "error:  as it is");
+    fn a_message_breaks_between_words_except_in_a_command() {
+        assert_eq!(fitted("error: one two /a/long/path end", 14), "error: one two\n  /a/long/path\n  end");
+        assert_eq!(fitted("error:  as it is", usize::MAX), "error:  as it is");
+        assert_eq!(fitted("error: a\n  try: one two three", 14), "error: a\n  try: one two\n  three");
+        assert_eq!(fitted("error: a\n  try: raftkv-cli put a b", 14), "error: a\n  try: raftkv-cli put a b");
     }
 
     #[test]

@@ -23,7 +23,7 @@ mod transaction;
 pub use moment::{Zone, exact_date, parse_moment};
 pub use outcome::{asked_parts, branch, outcome_json};
 pub use pairs::{Parts, event_json, key_field, pair_json, value_field, write_event, write_line};
-pub use printable::{affects_terminal, columns_of, printable};
+pub use printable::{affects_terminal, columns_of, printable, wrapped};
 #[doc(hidden)]
 pub use quantity::{parse_count, parse_duration, parse_size, parse_switch};
 #[doc(hidden)]

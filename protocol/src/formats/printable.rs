@@ -9,6 +9,23 @@ pub fn columns_of(text: &str) -> usize {
     text.chars().map(|character| character.width().unwrap_or(1).max(1)).sum()
 }
 
+/// Breaks a line between words, and indents the further lines. A word that is too long for a line is not split.
+#[must_use]
+pub fn wrapped(text: &str, width: usize) -> String {
+    let mut result = String::new();
+    let mut used = 0;
+    for (number, word) in text.split(' ').enumerate() {
+        let separator = match number {
+            0 => "",
+            _ if used + 1 + columns_of(word) > width => "\n  ",
+            _ => " ",
+        };
+        used = columns_of(word) + if separator.starts_with('\n') { 2 } else { used + separator.len() };
+        result.extend([separator, word]);
+    }
+    result
+}
+
 /// Returns whether a character can change how a terminal shows the text around it. These are the
 /// control characters, the line and paragraph separators, and the characters with the Unicode
 /// property `Bidi_Control`, which reorder text.

@@ -1,7 +1,7 @@
 //! Asks the person at the terminal before a command destroys data.
 
 use crate::failure::Failure;
-use crate::output::print_prompt;
+use crate::output::{fit_to_stderr, print_prompt};
 use rustix::process::getpgrp;
 use rustix::termios::tcgetpgrp;
 use std::io::{self, IsTerminal};
@@ -15,7 +15,7 @@ pub(crate) fn can_ask() -> bool {
 
 /// Asks a question, and returns whether the answer is `y` or `yes`.
 pub(crate) fn ask(question: &str) -> Result<bool, Failure> {
-    print_prompt(&format!("{question} [y/N] "));
+    print_prompt(&(fit_to_stderr(&format!("{question} [y/N]")) + " "));
     // A separate thread would outlive Ctrl-C in `raftkv-cli shell`, and consume the next command.
     let answer = block_in_place(|| client::internal::small_file::read_line(io::stdin().lock()));
     let answer = answer.map_err(|cause| Failure::io("standard input", &cause))?;

@@ -70,7 +70,11 @@ impl Failure {
 
 /// Prints an error with its causes, and returns its exit code.
 pub(crate) fn report(failure: &Failure) -> u8 {
-    tell(&format!("error: {}", with_causes(&failure.error)));
+    let text = format!("error: {}", with_causes(&failure.error));
+    let width = terminal_size::terminal_size_of(std::io::stderr()).map(|(width, _)| usize::from(width.0));
+    // Further lines are quoted from a file, or are commands to copy.
+    let (first, rest) = text.split_at(text.find('\n').unwrap_or(text.len()));
+    tell(&(protocol::internal::formats::wrapped(first, width.filter(|width| *width > 0).unwrap_or(usize::MAX)) + rest));
     failure.status.0
 }
 

@@ -75,7 +75,7 @@ pub(crate) async fn run(EditArguments { key }: EditArguments, globals: &Globals)
             fs::write(&path, &value).map_err(unwritable)?;
         }
         if let Some(doubt) = doubt_about(&old_value, &value).filter(|_| confirmation::can_ask())
-            && !confirmation::ask(&format!("{doubt}. Write it anyway?"))?
+            && (!confirmation::ask(&format!("{doubt}. Write it anyway?"))? || interrupt::is_interrupted())
         {
             return Err(Failure::other("nothing was written"));
         }

@@ -71,7 +71,7 @@ fn is_variable(name: &str) -> bool {
 
 fn needs_quotes(value: &str) -> bool {
     // zsh replaces `=ls` with the path of that program, also after a colon.
-    !value.chars().all(|it| it.is_alphanumeric() || "_@%+=:,./-".contains(it))
+    !value.chars().all(|it| it.is_alphanumeric() || "_@%+=:,./-?*".contains(it))
         || value.starts_with('=')
         || value.contains(":=")
 }

@@ -380,7 +380,7 @@ fn greeting(folder: &Path, nodes: &[NodeProcess]) -> String {
         nodes.iter().filter_map(|node| node.config.node.listen_api).map(|api| format!("https://{api}")).collect();
     if !api.is_empty() {
         text.push_str(&format!(
-            "  raftkv-cli dashboard          # the cluster in the browser\n\n\
+            "  raftkv-cli dashboard\n\n\
              etcdctl and other etcd clients work too, with the certificates in the same file:\n\n  ETCDCTL_ENDPOINTS={}\n",
             api.join(",")
         ));
