@@ -91,7 +91,13 @@ impl Connection {
 /// Rejects cross-origin requests. A browser presents its certificate and connects to loopback on
 /// behalf of any page, but only pages served from this port may use the API.
 fn is_same_origin(head: &Parts, is_plaintext: bool) -> bool {
-    let Some(origin) = head.headers.get(header::ORIGIN) else { return true };
+    let Some(origin) = head.headers.get(header::ORIGIN) else {
+        // A page cannot read the response to an image or a frame, but could keep watches open with them. A link to
+        // the dashboard is allowed.
+        let is = |name: &str, value: &str| head.headers.get(name).is_some_and(|found| found == value);
+        let is_foreign = is("sec-fetch-site", "cross-site") || is("sec-fetch-site", "same-site");
+        return !is_foreign || is("sec-fetch-dest", "document");
+    };
     let (scheme, host) = (if is_plaintext { "http://" } else { "https://" }, host_of(head));
     host.is_some() && origin.to_str().ok().and_then(|origin| origin.strip_prefix(scheme)) == host
 }
@@ -255,6 +261,10 @@ mod tests {
             assert!(!passes(other), "{other}");
         }
         assert!(is_same_origin(&head("https://n1:7420/v1/kv/a", &[("origin", "https://n1:7420")]), false));
+        let fetch =
+            |site, kind| is_same_origin(&head("/", &[("sec-fetch-site", site), ("sec-fetch-dest", kind)]), true);
+        assert!(fetch("same-origin", "empty") && fetch("cross-site", "document"));
+        assert!(!fetch("cross-site", "image") && !fetch("same-site", "iframe"));
     }
 
     #[test]
