@@ -17,7 +17,8 @@ pub struct LimitsConfig {
     /// The maximum number of comparisons and operations in a transaction, including nested
     /// transactions. 1 to 16,384; default 1,024.
     pub transaction_operations_max: u32,
-    /// A new lease is granted only while fewer than this many leases exist, including the leases of
+    /// Above this many leases, only other callers than the largest holder get a new lease, from a
+    /// reserve of another quarter. The count includes the leases of
     /// individual keys with a time to live. A put with a time to live is rejected only above
     /// 1,048,576 leases of all kinds. Each lease uses about 200 bytes of memory. 1 to 10,000,000;
     /// default 100,000.
