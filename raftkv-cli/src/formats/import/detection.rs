@@ -83,7 +83,7 @@ pub(super) fn syntax_of(
     let is_json = first.starts_with(['{', '[']) && !env::is_section(first);
     // The title above a CSV header may begin with a bracket.
     let may_be_title = options.extension == Some(FileFormat::Csv) && !first.starts_with("{\"");
-    let is_export = ndjson::is_first_line(first, &mut Vec::new()) || first.starts_with("key,value");
+    let is_export = ndjson::is_first_line(first, &mut Vec::new()) || first.split(',').take(2).eq(["key", "value"]);
     let is_by_extension =
         |it: &FileFormat| !is_export && matches!(it, FileFormat::Yaml | FileFormat::Toml | FileFormat::Properties);
     let by_columns = options.columns.are_named().then_some(FileFormat::Csv);
@@ -144,6 +144,9 @@ fn csv_or_env(
     let Some(header) = header else {
         return match (first, extension) {
             (Some((line, _)), Some(FileFormat::Csv)) => Err(csv::no_header(line, &csv::Columns::default())),
+            (Some((line, text)), Some(FileFormat::Json)) if text.starts_with("//") || text.starts_with("/*") => {
+                Err(Problem::new(line, "JSON does not allow comments").with_next("remove the comments"))
+            }
             (Some((line, text)), _) if !may_be_env => {
                 let cause = format!("`{}` is not in a format that import knows", excerpt(text));
                 Err(Problem::new(line, cause).with_next(FORMATS))

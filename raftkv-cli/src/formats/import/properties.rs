@@ -40,7 +40,7 @@ pub(super) fn read(text: &str, take: PairSink<'_>, warnings: &mut Vec<String>) -
     Ok(())
 }
 
-/// Describes what Java reads differently than the author of a line has probably meant it.
+/// Returns a warning if Java's rules give a line a meaning that its author probably did not intend.
 fn doubt_about(key: &str, value: &str) -> Option<&'static str> {
     let drops_backslash = |part: &str| part.split('\\').skip(1).any(|rest| rest.starts_with(is_never_escaped));
     if key.starts_with(['[', '`']) && value.is_empty() {

@@ -254,6 +254,7 @@ fn a_file_with_two_readings_is_rejected() {
         ("-", "A='x\nkey,value\nb,2'\n", 2, "looks like a CSV header"),
         ("a.csv", "a=1,2\n", 1, "no CSV header"),
         ("a.json", "a=1\n", 1, "the file name says JSON"),
+        ("a.json", "\n// settings\n{\"a\":\"1\"}\n", 2, "JSON does not allow comments"),
         ("-", r#"[{"name":"a","val":"1"}]"#, 1, "a record with the fields name, val"),
         ("-", "{\"name\":\"a\",\"val\":\"1\"}\n{\"name\":\"b\",\"val\":\"2\"}\n", 2, "a record with the fields"),
         ("a.jsonl", "{\"name\":\"a\",\"val\":\"1\"}\n", 1, "a record with the fields"),
@@ -465,5 +466,13 @@ fn an_export_is_read_under_any_name() {
             let options = Options { extension: FileFormat::of_path(name.as_ref()), ..Options::default() };
             assert_eq!(values_with(text, options).unwrap(), ["1", "2"], "{name}: {text}");
         }
+    }
+}
+
+#[test]
+fn a_line_that_only_begins_like_an_export_keeps_its_format() {
+    for (name, text) in [("a.yaml", "key,values: 1\n"), ("a.properties", "key,value=1\n")] {
+        let options = Options { extension: FileFormat::of_path(name.as_ref()), ..Options::default() };
+        assert_eq!(values_with(text, options).unwrap(), ["1"], "{name}");
     }
 }

@@ -29,10 +29,10 @@ enum Kind {
     Sequence,
 }
 
-/// A name counts as one more key for each this many bytes.
+/// Long names take memory too, so this many bytes of a copied name count as another key.
 const NAME_BYTES: usize = 64;
 
-/// Counts the keys that building the tree copies. Aliases make that far more than the file contains.
+/// The number of keys that have been copied into the tree. With aliases, a small file can copy millions.
 #[derive(Default)]
 struct Copied(usize);
 
