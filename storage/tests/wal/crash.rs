@@ -7,7 +7,7 @@ use super::support::{Model, read_all, run, small_config};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use raft::{HardState, LogIndex, LogPosition, NodeId, Term};
-use raftkv_storage::wal::{LogError, LogStore, LogWrite, OpenError, SegmentedLog};
+use raftkv_storage::wal::{LogConfig, LogError, LogStore, LogWrite, OpenError, SegmentedLog};
 use sim::disk::SimDisk;
 use std::sync::Arc;
 
@@ -103,9 +103,9 @@ fn run_step(log: &mut SegmentedLog, step: &Step) -> Result<(), LogError> {
 }
 
 /// Opens the log, and retries after every crash because recovery can be interrupted too.
-fn open_at_last(disk: &SimDisk, crashes: &mut impl Iterator<Item = Crash>) -> (SegmentedLog, Model) {
+fn open_at_last(disk: &SimDisk, config: LogConfig, crashes: &mut impl Iterator<Item = Crash>) -> (SegmentedLog, Model) {
     loop {
-        match SegmentedLog::open_on(Arc::new(disk.clone()), small_config()) {
+        match SegmentedLog::open_on(Arc::new(disk.clone()), config) {
             Ok((log, recovered)) => {
                 let model = Model::of(&log, &recovered);
                 return (log, model);
@@ -137,11 +137,11 @@ fn crash(disk: &SimDisk, crashes: &mut impl Iterator<Item = Crash>) {
     }
 }
 
-fn check(seed: u64, operations: &[Operation], crashes: Vec<Crash>) {
+fn check(config: LogConfig, seed: u64, operations: &[Operation], crashes: Vec<Crash>) {
     let disk = SimDisk::new(seed);
     let mut crashes = crashes.into_iter();
     crash(&disk, &mut crashes);
-    let (mut log, mut model) = open_at_last(&disk, &mut crashes);
+    let (mut log, mut model) = open_at_last(&disk, config, &mut crashes);
     assert_eq!(model, Model::default());
     for operation in operations {
         let before = model.clone();
@@ -155,7 +155,7 @@ fn check(seed: u64, operations: &[Operation], crashes: Vec<Crash>) {
         if disk.is_interrupted() {
             crash(&disk, &mut crashes);
         }
-        let (reopened, found) = open_at_last(&disk, &mut crashes);
+        let (reopened, found) = open_at_last(&disk, config, &mut crashes);
         if done {
             assert_eq!(found, model, "everything acknowledged, nothing else");
         } else {
@@ -165,7 +165,7 @@ fn check(seed: u64, operations: &[Operation], crashes: Vec<Crash>) {
     }
     drop(log);
     disk.crash_with_bias();
-    let (_, found) = open_at_last(&disk, &mut std::iter::empty());
+    let (_, found) = open_at_last(&disk, config, &mut std::iter::empty());
     assert_eq!(found, model);
 }
 
@@ -183,17 +183,18 @@ proptest! {
         operations in prop::collection::vec(operation(), 1..60),
         crashes in prop::collection::vec((1..60u32, any::<bool>()).prop_map(|(after, power)| Crash { after, power }), 0..12),
     ) {
-        check(seed, &operations, crashes);
+        check(small_config(), seed, &operations, crashes);
     }
+}
+
+fn plain(count: u64, bytes: usize) -> Operation {
+    Operation::Write { batches: vec![Batch { back: 0, count, bytes, new_term: false, hard_state: true }] }
 }
 
 /// Random crashes can miss a short window, so this test crashes at every operation of a workload that
 /// recycles segments, creates segments, and includes a write larger than a segment.
 #[test]
 fn crash_at_every_operation_of_recycling_recovers() {
-    let plain = |count, bytes| Operation::Write {
-        batches: vec![Batch { back: 0, count, bytes, new_term: false, hard_state: true }],
-    };
     let mut operations = Vec::new();
     for round in 0..4 {
         operations.extend([plain(4, 2000), plain(2, 3000), plain(1, 9000), Operation::Compact { keep: round }]);
@@ -202,8 +203,28 @@ fn crash_at_every_operation_of_recycling_recovers() {
     for power in [false, true] {
         for after in 1..160 {
             for seed in 0..3 {
-                check(seed, &operations, vec![Crash { after, power }, Crash { after: u32::MAX, power }]);
+                check(
+                    small_config(),
+                    seed,
+                    &operations,
+                    vec![Crash { after, power }, Crash { after: u32::MAX, power }],
+                );
             }
+        }
+    }
+}
+
+/// The other tests have segments that are too small to grow. Here they take 1, 2 and then 3 MiB.
+#[test]
+fn crash_at_every_operation_of_growth_recovers() {
+    let config = LogConfig { segment_bytes: 3 << 20, ..small_config() };
+    let (large, compact) = (plain(1, 800 << 10), Operation::Compact { keep: 0 });
+    let operations =
+        [&large, &large, &compact, &large, &compact, &large, &Operation::Reset { ahead: 3 }, &large].map(Clone::clone);
+    for power in [false, true] {
+        for after in 1..80 {
+            let crashes = vec![Crash { after, power }, Crash { after: u32::MAX, power }];
+            check(config, after.into(), &operations, crashes);
         }
     }
 }
