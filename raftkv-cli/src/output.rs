@@ -178,8 +178,8 @@ pub(crate) fn fit_to_stderr(message: &str) -> String {
 /// Leaves advice alone if it may contain a command to copy.
 fn fitted(message: &str, width: usize) -> String {
     let fit = |(number, line): (usize, &str)| match line.strip_prefix("  try: ") {
-        _ if number == 0 => wrapped(line, width),
-        Some(advice) if !PROGRAMS.iter().any(|program| advice.contains(program)) => wrapped(line, width),
+        _ if number == 0 => wrapped(line, width, 0, "  "),
+        Some(advice) if !PROGRAMS.iter().any(|program| advice.contains(program)) => wrapped(line, width, 0, "  "),
         Some(_) | None => line.to_owned(),
     };
     message.split('\n').enumerate().map(fit).collect::<Vec<_>>().join("\n")

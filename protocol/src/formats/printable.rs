@@ -9,19 +9,21 @@ pub fn columns_of(text: &str) -> usize {
     text.chars().map(|character| character.width().unwrap_or(1).max(1)).sum()
 }
 
-/// Breaks a line between words, and indents the further lines. A word that is too long for a line is not split.
+/// Breaks a line between words, and begins each further line with `indent`. The caller has already written
+/// `used` columns of the first line. A word that is too long for a line is not split.
 #[must_use]
-pub fn wrapped(text: &str, width: usize) -> String {
+pub fn wrapped(text: &str, width: usize, mut used: usize, indent: &str) -> String {
     let mut result = String::new();
-    let mut used = 0;
     for (number, word) in text.split(' ').enumerate() {
-        let separator = match number {
-            0 => "",
-            _ if used + 1 + columns_of(word) > width => "\n  ",
-            _ => " ",
-        };
-        used = columns_of(word) + if separator.starts_with('\n') { 2 } else { used + separator.len() };
-        result.extend([separator, word]);
+        if number > 0 && used + 1 + columns_of(word) > width {
+            result.extend(["\n", indent]);
+            used = indent.len();
+        } else if number > 0 {
+            result.push(' ');
+            used += 1;
+        }
+        used += columns_of(word);
+        result.push_str(word);
     }
     result
 }

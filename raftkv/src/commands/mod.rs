@@ -17,6 +17,7 @@ pub(crate) mod start;
 
 use anyhow::Context;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use protocol::internal::formats::wrapped;
 use raftkv::internal::log_output::LogOutput;
 use replica::internal::exit::{CORRUPTION, ExitStatus, OTHER, TLS};
 use std::io::Write;
@@ -74,7 +75,7 @@ pub(crate) fn report(failure: &Failure) -> u8 {
     let width = terminal_size::terminal_size_of(std::io::stderr()).map(|(width, _)| usize::from(width.0));
     // Further lines are quoted from a file, or are commands to copy.
     let (first, rest) = text.split_at(text.find('\n').unwrap_or(text.len()));
-    tell(&(protocol::internal::formats::wrapped(first, width.filter(|width| *width > 0).unwrap_or(usize::MAX)) + rest));
+    tell(&(wrapped(first, width.filter(|width| *width > 0).unwrap_or(usize::MAX), 0, "  ") + rest));
     failure.status.0
 }
 

@@ -5,6 +5,7 @@ use super::{nodes, verdict};
 use crate::output::{Output, columns_of, escaped};
 use clap::builder::styling::{AnsiColor, Style};
 use client::MemberStatus;
+use client::internal::formats::wrapped;
 use client::internal::health::{Level, Verdict};
 use std::io::{self, Write};
 
@@ -122,16 +123,9 @@ impl Screen {
     fn wrap(self, message: &str, indent: &str) -> String {
         let message = escaped(message);
         let (text, advice) = message.split_at(message.find('\n').unwrap_or(message.len()));
-        let width = self.width.unwrap_or(usize::MAX).saturating_sub(indent.len());
-        let mut lines: Vec<String> = Vec::new();
-        for word in text.split(' ') {
-            match lines.last_mut() {
-                Some(line) if columns_of(line) + 1 + columns_of(word) <= width => line.extend([" ", word]),
-                Some(_) | None => lines.push(word.to_owned()),
-            }
-        }
-        let is_short = advice.lines().all(|line| columns_of(line) <= width);
+        let width = self.width.unwrap_or(usize::MAX);
+        let is_short = advice.lines().all(|line| indent.len() + columns_of(line) <= width);
         let clauses = advice.replace("; ", ";\n       ").replace(", see \"", ",\n       see \"");
-        lines.join(&format!("\n{indent}")) + if is_short { advice } else { &clauses }
+        wrapped(text, width, indent.len(), indent) + if is_short { advice } else { &clauses }
     }
 }
