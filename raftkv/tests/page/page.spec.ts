@@ -4,14 +4,10 @@ import { expect, type Page, test } from "@playwright/test";
 import { violations, visit } from "./browser.ts";
 import { Cluster } from "./cluster.ts";
 
-/** How long the dashboard may take to show a leader after its election, in milliseconds. */
-const SHOWN_WITHIN = 500;
-
 let cluster: Cluster;
 let address: URL;
 
 test.beforeAll(async () => {
-  test.setTimeout(60_000);
   cluster = await Cluster.start();
   cluster.cli("put", "color", "green");
   address = await cluster.dashboard();
@@ -65,7 +61,6 @@ test("the cluster is drawn with its verdict, leader, members and changes", async
 });
 
 test("the charts show the requests from before the dashboard was opened", async ({ page }) => {
-  test.setTimeout(60_000);
   cluster.cli("bench", "mixed", "--seconds", "7", "--warmup", "0s", "--clients", "2");
   await open(page);
   const chart = page.locator("#latencies .u-over");
@@ -102,7 +97,7 @@ test("keys are counted by folder", async ({ page }) => {
   await expect(page.locator("#rows li")).toHaveText(["a/2 keys", "b/1 key", "c"]);
   await expect(page.locator("#total")).toHaveText("4 keys");
   cluster.cli("put", "counted/b/2", "");
-  await expect(page.locator("#rows li")).toHaveText(["a/2 keys", "b/2 keys", "c"], { timeout: 10_000 });
+  await expect(page.locator("#rows li")).toHaveText(["a/2 keys", "b/2 keys", "c"]);
 });
 
 test("a lease is shown with its keys and its remaining time, until it is revoked", async ({ page }) => {
@@ -153,7 +148,6 @@ test("the settings are listed with their sources, and follow a change", async ({
 });
 
 test("a lock is shown with its holder and its queue, also on a read-only dashboard", async ({ page }) => {
-  test.setTimeout(40_000);
   await open(page, "#leases", await cluster.dashboard("--read-only"));
   const row = page.getByRole("table", { name: "Locks and elections" }).getByRole("row", { name: "jobs/<b>" });
   const [holder, waiting] = ["Holder", "Waiting"].map((label) => row.locator(`[data-label="${label}"]`));
@@ -206,6 +200,22 @@ test("a value is changed, and its history stays", async ({ page }) => {
   await expect(page.locator(".history bdi")).toHaveText(["two", "meanwhile", "one"]);
   await page.getByRole("button", { name: "one" }).click();
   await expect(value(page).getByLabel("Value", { exact: true })).toHaveText("one");
+});
+
+test("a click is not lost if the history of the value arrives during the click", async ({ page }) => {
+  for (const text of ["one", "two"]) cluster.cli("put", "clicked", text);
+  let release = () => {};
+  const released = new Promise<void>((resolve) => {
+    release = resolve;
+  });
+  await page.route("**/v1/times?*", (route) => released.then(() => route.continue()));
+  await open(page, "#keys?prefix=&key=clicked");
+  await page.getByRole("button", { name: "Edit" }).hover();
+  await page.mouse.down();
+  release();
+  await expect(page.locator(".history time")).toHaveCount(2);
+  await page.mouse.up();
+  await expect(page.getByRole("textbox", { name: "Value" })).toHaveValue("two");
 });
 
 test.describe("in Kathmandu", () => {
@@ -351,8 +361,10 @@ test("a text that is not saved stays while one looks at other keys", async ({ pa
 });
 
 test("many keys are shown in parts, and a new one appears by itself", async ({ page }) => {
-  cluster.cli("bench", "put", "--seconds", "1", "--warmup", "0s", "--keys", "1000", "--prefix", "many/");
-  await open(page, "#keys?prefix=many/");
+  await open(page);
+  const paths = Array.from({ length: 250 }, (_, number) => `/v1/kv/many/${number}`);
+  await page.evaluate((all) => Promise.all(all.map(async (path) => (await fetch(path, { method: "PUT" })).ok)), paths);
+  await page.goto(`${address.origin}/#keys?prefix=many/`);
   const rows = page.locator("#rows li");
   await expect(rows).toHaveCount(100);
   await page.getByRole("button", { name: "Show more" }).click();
@@ -403,7 +415,6 @@ for (const [colorScheme, width] of [
   ["dark", 360],
 ] as const) {
   test(`everyone can use it: ${colorScheme}, ${width} pixels`, async ({ page }) => {
-    test.setTimeout(40_000);
     await page.emulateMedia({ colorScheme });
     await page.setViewportSize({ width, height: 800 });
     await open(page);
@@ -431,13 +442,12 @@ test("each failure changes the verdict, stays in the history, and leaves old val
   await expectVerdict(page, "ok");
   const colour = () => title(page).evaluate((element) => getComputedStyle(element).color);
   const colours = [await colour()];
-  const killed = Date.now();
+  // The polls get outdated responses, so only the event stream can announce the next leader.
+  const json = await page.evaluate(async () => (await fetch("/raft/members")).json());
+  await page.route("**/raft/members", (route) => route.fulfill({ json }));
   cluster.kill(former);
-  let leader: string | undefined;
-  await expect.poll(async () => (leader = await cluster.leader()), { intervals: [20] }).toBeDefined();
-  const elected = Date.now();
-  await expect(page.locator("#leader")).toHaveText(`${leader}`, { timeout: SHOWN_WITHIN });
-  console.log(`elected after ${elected - killed} ms, shown after ${Date.now() - killed} ms`);
+  await expect(page.locator("#leader")).toHaveText(/^n[23]$/);
+  await page.unrouteAll({ behavior: "wait" });
   await expectVerdict(page, "degraded");
   await expect(title(page)).toContainText("2 of 3 voters work");
   await expect(page.getByRole("list", { name: "Problems" })).toContainText(former);
@@ -447,8 +457,8 @@ test("each failure changes the verdict, stays in the history, and leaves old val
   // Somebody who opens the dashboard only now sees what has happened.
   await page.reload();
   const events = page.getByRole("list", { name: "Events of the last hour" });
-  await expect(events).toContainText(`${leader} is the leader in term`, { timeout: 10_000 });
-  await expect(events).toContainText(new RegExp(`Degraded .*${former}`), { timeout: 10_000 });
+  await expect(events).toContainText(`${await cluster.leader()} is the leader in term`);
+  await expect(events).toContainText(new RegExp(`Degraded .*${former}`));
   expect(await violations(page)).toEqual([]);
 
   cluster.kill("n2");

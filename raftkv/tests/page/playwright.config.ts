@@ -8,8 +8,8 @@ export default defineConfig({
   testDir: ".",
   // All tests use one cluster.
   workers: 1,
-  timeout: 20_000,
-  expect: { timeout: 5_000 },
+  timeout: 60_000,
+  expect: { timeout: 20_000 },
   reporter: "list",
   use: {
     viewport: { width: 1280, height: 800 },

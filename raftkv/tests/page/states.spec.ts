@@ -11,7 +11,6 @@ let cluster: Cluster;
 let address: URL;
 
 test.beforeAll(async () => {
-  test.setTimeout(60_000);
   cluster = await Cluster.start();
   address = await cluster.dashboard();
 });
@@ -61,7 +60,7 @@ test("the latest changes continue after a large value and after a compaction", a
   await visit(page, address);
   await page.evaluate(() => fetch("/v1/kv/large", { method: "PUT", body: "x".repeat(600_000) }).then(() => {}));
   const revision = cluster.cli("put", "small", "x").trim();
-  await expect(changes(page).first()).toContainText("small", { timeout: 10_000 });
+  await expect(changes(page).first()).toContainText("small");
   await expect(changes(page).nth(1)).toContainText("large");
   cluster.cli("compact", revision);
   cluster.cli("put", "later", "x");
@@ -110,7 +109,7 @@ test("keys and sizes that could not be read appear when the cluster is back", as
     await expect(page.getByRole("main").getByText("busy").first()).toBeVisible();
     // A retry fails too, so that the page has to keep retrying.
     const before = failures;
-    await expect.poll(() => failures, { timeout: 20_000 }).toBeGreaterThan(before);
+    await expect.poll(() => failures).toBeGreaterThan(before);
     await page.unrouteAll();
     await expect(page.getByRole("main").getByText(shown).first()).toBeVisible();
   }
@@ -130,7 +129,7 @@ test("the page says so if a lease has too many keys to reveal all its locks", as
   const notice = page.getByText("Locks of leases with many keys may be missing.");
   await expect(notice).toBeVisible();
   cluster.cli("lease", "revoke", lease);
-  await expect(notice).toBeHidden({ timeout: 20_000 });
+  await expect(notice).toBeHidden();
 });
 
 test("a lock is found among 5,000 leases, with few requests", async ({ page }) => {
@@ -144,7 +143,7 @@ test("a lock is found among 5,000 leases, with few requests", async ({ page }) =
     if (/v1\/leases\?after|limit=2000/.test(request.url())) requests += 1;
   });
   await page.getByRole("link", { name: "Leases" }).click();
-  await expect(locks(page).getByRole("row", { name: "worker" })).toContainText("process", { timeout: 20_000 });
+  await expect(locks(page).getByRole("row", { name: "worker" })).toContainText("process");
   expect(requests, "fewer requests than there are pages of leases").toBeLessThan(50);
   // The search rests while the store does not change.
   await expect(async () => {
@@ -153,8 +152,8 @@ test("a lock is found among 5,000 leases, with few requests", async ({ page }) =
     expect(requests).toBe(0);
   }).toPass({ timeout: 60_000 });
   unlock();
-  await expect(locks(page)).toBeHidden({ timeout: 20_000 });
-  await expect(page.getByText("Nobody holds a lock")).toBeVisible({ timeout: 20_000 });
+  await expect(locks(page)).toBeHidden();
+  await expect(page.getByText("Nobody holds a lock")).toBeVisible();
 });
 
 test("the leases reveal a lock if the user may not list all keys", async ({ page }) => {
@@ -189,19 +188,19 @@ test("a user sees no key without permission, and is told why", async ({ page }) 
 });
 
 test("the loss of nodes is told in sentences, with the causes on request", async ({ page }) => {
-  test.setTimeout(60_000);
   await visit(page, address);
   cluster.kill("n3");
   const problems = page.getByRole("list", { name: "Problems" });
-  await expect(problems).toContainText("n3 does not respond", { timeout: 20_000 });
+  await expect(problems).toContainText("n3 does not respond");
   await expect(page.locator("#events")).toContainText("n3 does not respond");
   expect(await page.locator("body").innerText()).not.toMatch(RAW);
-  await problems.getByRole("listitem").filter({ hasText: "n3 does not respond" }).getByText("Details").click();
-  await expect(problems.locator("details p").getByText("n3")).toBeVisible();
+  const problem = problems.getByRole("listitem").filter({ hasText: "n3 does not respond" });
+  await problem.getByText("Details").click();
+  await expect(problem.locator("details p").getByText("n3")).toBeVisible();
 
   for (const node of ["n1", "n2"]) cluster.kill(node);
   const notice = page.locator("#notice");
-  await expect(notice.getByText("No node responds.")).toBeVisible({ timeout: 20_000 });
+  await expect(notice.getByText("No node responds.")).toBeVisible();
   await expect(page.getByRole("heading", { name: "Health is unknown" })).toBeVisible();
   expect(await violations(page)).toEqual([]);
   for (const name of ["Keys", "Leases", "Load", "Sizes", "Settings", "Cluster"]) {

@@ -161,7 +161,8 @@ export class ValueView {
 		if (key === null || this.#isEdited) return;
 		const { kvs } = await getKeys(`key=${escaped(key)}&keys_only`).catch(() => ({ kvs: null }));
 		if (!kvs || key !== this.#key || this.#isEdited) return;
-		if (this.hasFailed || kvs[0]?.mod_revision !== this.#current?.revision) await this.#load();
+		if (this.hasFailed) await this.#load();
+		else if (kvs[0]?.mod_revision !== this.#current?.revision) await this.#load({ onlyIfChanged: true });
 	}
 
 	async refreshLease() {
@@ -175,12 +176,14 @@ export class ValueView {
 		);
 	}
 
-	async #load() {
+	async #load({ onlyIfChanged = false } = {}) {
 		const key = /** @type {string} */ (this.#key);
 		this.hasFailed = false;
 		try {
 			const current = await read(key);
 			if (key !== this.#key || this.#isEdited) return;
+			// Another load may have shown this value in the meantime.
+			if (onlyIfChanged && !this.hasFailed && current?.revision === this.#current?.revision) return;
 			if (current?.lease !== this.#current?.lease) setText(this.#expiry, "with its lease");
 			// The API cannot find the history of a deleted key, so the values that were shown are kept.
 			[this.#earlier, this.#end] = current ? [[], ""] : [this.#versions(), this.#end];
@@ -226,7 +229,14 @@ export class ValueView {
 			this.#end = end;
 		}
 		await addTimes(this.#versions());
-		if (!isObsolete() && !this.#isEdited) this.#draw();
+		if (isObsolete() || this.#isEdited) return;
+		// Replacing the rest too would lose a click that has begun, the focus and the selected text.
+		this.#host.querySelector(".history")?.replaceWith(this.#history(this.#shown()));
+	}
+
+	/** Returns the version whose value is shown. */
+	#shown() {
+		return this.#earlier.find(({ revision }) => revision === this.#chosen) ?? this.#current;
 	}
 
 	#head() {
@@ -238,7 +248,7 @@ export class ValueView {
 
 	#draw() {
 		const current = this.#current;
-		const version = this.#earlier.find(({ revision }) => revision === this.#chosen) ?? current;
+		const version = this.#shown();
 		const missing = !current && h("p", { class: "hint" }, "This key does not exist or was deleted.");
 		if (!version) {
 			fill(this.#host, ...this.#head(), missing, this.#earlier.length > 0 && this.#history(null));
