@@ -32,7 +32,8 @@ const COLUMNS: [&str; 6] = ["FROM", "TO", "ADDRESS", "RESULT", "ROUND TRIP", "IN
 ///
 /// Names the cause for each link that fails, such as blocked UDP, a firewall on the sender, or an MTU
 /// that is too small. Also reports slow DNS lookups and clocks that differ. Exits with code 5 if it
-/// finds a fault. While access control is enabled, the tests between nodes need the role `root`.
+/// finds a fault, or if the cluster is degraded. While access control is enabled, the tests between nodes
+/// need the role `root`.
 ///
 /// If an endpoint is a tunnel or a load balancer, a link from this machine that works only over TCP or
 /// through another node is shown as indirect, and is not a fault.

@@ -71,7 +71,7 @@ pub(crate) struct MigrateArguments {
     /// Copy at most this many revisions of history, instead of all that etcd still has
     #[arg(long, value_name = "COUNT")]
     history_revisions: Option<u64>,
-    /// Migrate even if this cluster would admit clients that etcd refuses
+    /// Migrate even if this cluster would admit clients that etcd refuses, or if that cannot be determined
     #[arg(long)]
     allow_open: bool,
     /// Migrate even if the nodes take over only some of the addresses on which etcd serves clients
