@@ -137,7 +137,8 @@ fn crash(disk: &SimDisk, crashes: &mut impl Iterator<Item = Crash>) {
     }
 }
 
-fn check(config: LogConfig, seed: u64, operations: &[Operation], crashes: Vec<Crash>) {
+/// Returns the number of crashes that were never scheduled, because the operations ended first.
+fn check(config: LogConfig, seed: u64, operations: &[Operation], crashes: Vec<Crash>) -> usize {
     let disk = SimDisk::new(seed);
     let mut crashes = crashes.into_iter();
     crash(&disk, &mut crashes);
@@ -167,6 +168,7 @@ fn check(config: LogConfig, seed: u64, operations: &[Operation], crashes: Vec<Cr
     disk.crash_with_bias();
     let (_, found) = open_at_last(&disk, config, &mut std::iter::empty());
     assert_eq!(found, model);
+    crashes.len()
 }
 
 proptest! {
@@ -222,9 +224,10 @@ fn crash_at_every_operation_of_growth_recovers() {
     let operations =
         [&large, &large, &compact, &large, &compact, &large, &Operation::Reset { ahead: 3 }, &large].map(Clone::clone);
     for power in [false, true] {
-        for after in 1..80 {
+        let has_crashed = |&after: &u32| {
             let crashes = vec![Crash { after, power }, Crash { after: u32::MAX, power }];
-            check(config, after.into(), &operations, crashes);
-        }
+            check(config, after.into(), &operations, crashes) == 0
+        };
+        assert!((1..).take_while(has_crashed).count() > operations.len());
     }
 }
