@@ -146,6 +146,9 @@ class Operator:
             self.chance.shuffle(victims)
             code = self.cut_over(victims)
             if self.recover():
+                # A new leader may never have seen etcd running, and then cannot tell that it has stopped.
+                if code != 0 and "raftkv" in victims and not self.stores.is_etcd_running():
+                    assert self.remedy("etcd has stopped") == 0
                 return
             assert code != 0, "the command has succeeded, but raftkv is closed"
         assert self.cut_over([]) == 0, "a cut-over without faults has failed"
