@@ -26,6 +26,8 @@ type fault struct {
 	needsUpgrade bool
 	// A RocksDB compaction may end the fault, because it can still read the files that are open.
 	mayHeal bool
+	// Writes use the leader's whole link, so a member that is behind receives entries no faster than they are written.
+	fillsLink bool
 }
 
 type (
@@ -88,7 +90,7 @@ var faults = []fault{
 	{name: "deleted tables", inject: onFiles(bed.Fault{Delete: tables}), mayExit: true, mayHeal: true, needsUpgrade: true},
 	{name: "lost backup file", inject: loseBackupFile, scope: ofNobody, isSilent: true, needsBackup: true},
 
-	{name: "fleet of writers", inject: startFleet, scope: ofNobody, isSilent: true},
+	{name: "fleet of writers", inject: startFleet, scope: ofNobody, isSilent: true, fillsLink: true},
 	{name: "watches behind", inject: resumeWatches, scope: ofNobody, isSilent: true},
 	{name: "stalled watchers", inject: stallWatchers, scope: ofNobody, isSilent: true},
 }

@@ -62,7 +62,7 @@ func replaceMember(r *run, s scene) (verification, error) {
 }
 
 // addMember lets a member join during the fault, and removes it afterwards.
-func addMember(r *run, _ scene) (verification, error) {
+func addMember(r *run, s scene) (verification, error) {
 	m := newMember(r.NewNode(r.newName("n"), spareMachine))
 	r.Nodes = append(r.Nodes, m.node)
 	r.afterwards(func() {
@@ -76,7 +76,8 @@ func addMember(r *run, _ scene) (verification, error) {
 		status, err := m.node.Status()
 		return unless(status.Standing == "voter", "%s has not become a voter: %+v (%v)", m.node.Name(), status, err)
 	}
-	if !r.mayStall.Load() {
+	// Otherwise, the node must become a voter when the fault has ended.
+	if !r.mayStall.Load() && !s.isLinkFull {
 		if err := retry(patience, isVoter); err != nil {
 			r.violate(joinStalls, "%v", err)
 		}

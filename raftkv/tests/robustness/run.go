@@ -57,6 +57,7 @@ type scene struct {
 	// other is the leader, or a follower if the leader is the victim.
 	victim, other *member
 	variant       int
+	isLinkFull    bool
 }
 
 func startRun(t *testing.T, p plan, l limits) *run {
@@ -121,7 +122,7 @@ func (r *run) perform(s step) {
 	var scenes []scene
 	var victims []*member
 	for _, position := range s.victims {
-		scenes = append(scenes, scene{ordered[position], ordered[max(0, 1-position)], s.variant})
+		scenes = append(scenes, scene{ordered[position], ordered[max(0, 1-position)], s.variant, s.fault.fillsLink})
 		victims = append(victims, ordered[position])
 	}
 	r.beginStep(s.fault.name, s.action.name)

@@ -24,7 +24,7 @@ SCENARIOS = {
 def left_out():
     """Describes the procedures that no scenario has taken from its page."""
     # These steps diagnose hardware that is too slow for its load, which these machines lack.
-    Page("docs/operations/troubleshooting.md").steps("log_retained_mib", 3)
+    Page("docs/operations/troubleshooting.md").steps("log_retained_mib", 4)
     # raftkv/tests/manual/outside_ca.rs performs this procedure.
     Page("docs/operations/certificates.md").block("company-ca.key")
 
