@@ -90,9 +90,9 @@ var faults = []fault{
 	{name: "deleted tables", inject: onFiles(bed.Fault{Delete: tables}), mayExit: true, mayHeal: true, needsUpgrade: true},
 	{name: "lost backup file", inject: loseBackupFile, scope: ofNobody, isSilent: true, needsBackup: true},
 
-	{name: "fleet of writers", inject: startFleet, scope: ofNobody, isSilent: true, fillsLink: true},
-	{name: "watches behind", inject: resumeWatches, scope: ofNobody, isSilent: true},
-	{name: "stalled watchers", inject: stallWatchers, scope: ofNobody, isSilent: true},
+	{name: "fleet of writers", inject: startFleet, scope: ofNobody, isSilent: true, fillsLink: true, needsUpgrade: true},
+	{name: "watches behind", inject: resumeWatches, scope: ofNobody, isSilent: true, needsUpgrade: true},
+	{name: "stalled watchers", inject: stallWatchers, scope: ofNobody, isSilent: true, needsUpgrade: true},
 }
 
 // begin starts a fault of the test bed, which lasts until its remedy is called or the test ends.
