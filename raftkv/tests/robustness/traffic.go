@@ -241,7 +241,10 @@ func (t *traffic) follow(ctx context.Context, c *cluster, client *clientv3.Clien
 		responses := client.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(w.from),
 			clientv3.WithPrevKV(), clientv3.WithFragment(), clientv3.WithProgressNotify())
 		for received := range responses {
-			if err := received.Err(); err != nil && received.CompactRevision == 0 && ctx.Err() == nil && !c.hasOldMember() {
+			if received.CompactRevision != 0 {
+				// The client then repeats the reason for which any earlier watch of the stream was refused.
+				break
+			} else if err := received.Err(); err != nil && ctx.Err() == nil && !c.hasOldMember() {
 				c.violate(watchEnds, "a watch of %s has ended: %v", prefix, err)
 			} else if err == nil {
 				w.responses = append(w.responses, response{eventsOf(received.Events), received.Header.Revision, time.Now()})
