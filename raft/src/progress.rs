@@ -8,7 +8,7 @@
 //!     └──────────────── snapshot sent, or an acknowledgement past the log's start
 //! ```
 //!
-//! `Probe` sends one append and waits for the response or the next heartbeat. `Replicate` sends
+//! `Probe` sends one append, and repeats it without its entries with each heartbeat. `Replicate` sends
 //! appends without waiting for responses, up to a limit of messages and bytes, and checks with each
 //! heartbeat whether all appends have arrived. `Snapshot` only sends snapshot offers. Heartbeats
 //! are sent in every state. A heartbeat is an empty append at a position that the peer is known to
@@ -47,6 +47,8 @@ pub(crate) struct Progress {
     replication: Replication,
     /// In `Probe`: nothing more is sent before a response or the next heartbeat.
     waiting: bool,
+    /// In `Probe`: whether an append from `next` has been sent.
+    has_probed: bool,
     inflight: VecDeque<InflightAppend>,
     inflight_bytes: usize,
     /// The time since which at least one append has always been unacknowledged.
@@ -85,6 +87,7 @@ impl Progress {
             next,
             replication: Replication::Probe,
             waiting: false,
+            has_probed: false,
             inflight: VecDeque::with_capacity(config.inflight_messages_max),
             inflight_bytes: 0,
             inflight_since: now,
@@ -133,6 +136,7 @@ impl Progress {
     pub(crate) fn probe_from(&mut self, next: LogIndex) {
         self.replication = Replication::Probe;
         self.waiting = false;
+        self.has_probed = false;
         self.next = next.max(self.matched.next());
         self.inflight.clear();
         self.inflight_bytes = 0;
@@ -154,6 +158,13 @@ impl Progress {
     /// Allows an unanswered probe to be repeated, because a heartbeat is due.
     pub(crate) fn stop_waiting(&mut self) {
         self.waiting = false;
+    }
+
+    /// Returns whether the next append repeats a probe, and must therefore have no entries. The first
+    /// probe may only be delayed. A copy for each heartbeat would then queue up behind it, and a slow
+    /// link would have to deliver all of them before the next entry.
+    pub(crate) fn repeats_probe(&self) -> bool {
+        self.has_probed
     }
 
     /// Returns the payload bytes that may be sent now; `None` if no message may be sent.
@@ -194,7 +205,7 @@ impl Progress {
     /// Records that an append was sent.
     pub(crate) fn sent(&mut self, last: LogIndex, bytes: usize, now: Instant) {
         match self.replication {
-            Replication::Probe => self.waiting = true,
+            Replication::Probe => (self.waiting, self.has_probed) = (true, true),
             Replication::Replicate => {
                 assert!(last >= self.next, "an append up to {last} was sent where {} was next", self.next);
                 if self.inflight.is_empty() {

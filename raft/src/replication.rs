@@ -46,7 +46,7 @@ impl Leader {
                 self.offer_snapshot(core, to, actions);
                 return;
             };
-            let (range, bytes) = if progress.next > core.log.last_index() {
+            let (range, bytes) = if progress.next > core.log.last_index() || progress.repeats_probe() {
                 if progress.replication() == Replication::Replicate {
                     return;
                 }

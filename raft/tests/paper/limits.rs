@@ -78,6 +78,40 @@ fn probe_waits_for_its_answer() {
     assert_eq!(rig.ranges_to(2), [range(2, 2)]);
 }
 
+/// Thesis §10.2.2: a probe that has no response yet may only be delayed, so its entries are not sent again.
+#[test]
+fn repeated_probe_has_no_entries() {
+    let (mut rig, term) = Rig::leader(3, &[]);
+    rig.acknowledge(2, 1, 0);
+    rig.propose("lost");
+    rig.propose("refused");
+    let outcome = AppendOutcome::Mismatch { previous: LogIndex(2), hint: position(1, term) };
+    rig.receive(2, term, Body::AppendReply { outcome, read_round: 0, repair: None });
+    assert_eq!(rig.ranges_to(2), [range(2, 3)]);
+    for _ in 0..3 {
+        rig.wait(HEARTBEAT);
+        assert_eq!(rig.ranges_to(2), []);
+    }
+    rig.acknowledge(2, 1, 0);
+    assert_eq!(rig.ranges_to(2), [range(2, 3)]);
+}
+
+/// Raft §5.3: a repeated probe finds the last shared position, even if the first one was lost.
+#[test]
+fn repeated_probe_asks_for_the_same_position_and_loads_nothing() {
+    let (mut rig, term) = Rig::leader(3, &[1, 1, 1, 1]);
+    let outcome = AppendOutcome::Mismatch { previous: LogIndex(4), hint: position(2, 1) };
+    rig.receive(3, term, Body::AppendReply { outcome, read_round: 0, repair: None });
+    rig.step(Event::Loaded { peer: NodeId(3), entries: entries(3, &[1, 1]) });
+    rig.wait(HEARTBEAT);
+    assert!(rig.actions.load.is_empty());
+    let asks = |body: &&Body| matches!(body, Body::Append { previous, .. } if *previous == position(2, 1));
+    assert_eq!(rig.sent_to(3).into_iter().filter(asks).count(), 1, "{:?}", rig.sent_to(3));
+    let outcome = AppendOutcome::Mismatch { previous: LogIndex(2), hint: position(1, 1) };
+    let load = rig.receive(3, term, Body::AppendReply { outcome, read_round: 0, repair: None }).load[0];
+    assert_eq!(load.entries, range(2, 4));
+}
+
 /// Raft §5.3, §5.5: lost messages are sent again: at once after a refusal, at the next heartbeat
 /// after a report, and within an election timeout after silence.
 #[test]
