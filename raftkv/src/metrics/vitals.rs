@@ -11,7 +11,7 @@ const SNAPSHOT_WINDOW: Duration = Duration::from_secs(600);
 /// Accesses to the disk are timed in periods of at least this length.
 const PERIOD: Duration = Duration::from_secs(1);
 /// A disk counts as slow only if it had no fast access in this many periods, so one stall is not enough.
-const PERIODS: usize = 4;
+const PERIODS: u32 = 4;
 
 /// The condition of the disk, and of snapshot transfers to this node.
 #[derive(Default)]
@@ -76,28 +76,41 @@ impl DiskActivity {
     }
 }
 
-/// The start of each of the latest periods with accesses to the disk, and the fastest access in it.
+/// The start of each of the latest periods in which accesses to the disk have finished, and the fastest access in it.
 #[derive(Default)]
 pub(crate) struct AccessTimes(Mutex<VecDeque<(Instant, Duration)>>);
 
 impl AccessTimes {
     /// Records an access that has just finished.
     pub(crate) fn record(&self, began: Instant) {
-        let time = began.elapsed();
+        self.record_between(began, Instant::now());
+    }
+
+    fn record_between(&self, began: Instant, finished: Instant) {
+        let time = finished.duration_since(began);
         let mut periods = self.0.lock();
-        match periods.back_mut().filter(|(start, _)| began.duration_since(*start) < PERIOD) {
+        match periods.back_mut().filter(|(start, _)| finished.duration_since(*start) < PERIOD) {
             Some((_, fastest)) => *fastest = time.min(*fastest),
-            None => periods.push_back((began, time)),
+            None => periods.push_back((finished, time)),
         }
-        if periods.len() > PERIODS {
+        if periods.len() > PERIODS as usize {
             periods.pop_front();
         }
     }
 
     /// How long each of the latest accesses has taken at least, or zero if there were too few.
     pub(crate) fn least(&self) -> Duration {
-        let periods = self.0.lock();
-        periods.iter().map(|(_, fastest)| *fastest).min().filter(|_| periods.len() == PERIODS).unwrap_or_default()
+        let (mut least, mut waited) = (Duration::MAX, Duration::ZERO);
+        for (count, (_, fastest)) in (1..).zip(self.0.lock().iter().rev()) {
+            least = least.min(*fastest);
+            waited += *fastest;
+            // Accesses that span several periods count for all of them. Otherwise the slowest disks would be
+            // reported last.
+            if count == PERIODS || count > 1 && waited >= PERIODS * PERIOD {
+                return least;
+            }
+        }
+        Duration::ZERO
     }
 }
 
@@ -132,5 +145,42 @@ impl Vitals {
         let snapshots = self.snapshots.lock();
         let recent = snapshots.attempts.iter().filter(|began| began.elapsed() < SNAPSHOT_WINDOW).count();
         (u32::try_from(recent).unwrap_or(u32::MAX), snapshots.error.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Records consecutive accesses after ten seconds of fast ones.
+    fn least_ms_after(times_ms: &[u64]) -> u128 {
+        let (times, mut now) = (AccessTimes::default(), Instant::now());
+        for time in [10; 1000].iter().chain(times_ms).map(|ms| Duration::from_millis(*ms)) {
+            times.record_between(now, now + time);
+            now += time;
+        }
+        times.least().as_millis()
+    }
+
+    #[test]
+    fn one_stall_does_not_make_a_disk_slow() {
+        assert_eq!(least_ms_after(&[4900]), 10);
+        assert_eq!(least_ms_after(&[4900, 400]), 10);
+    }
+
+    #[test]
+    fn slow_accesses_count_after_four_periods() {
+        assert_eq!(least_ms_after(&[500; 5]), 10);
+        assert_eq!(least_ms_after(&[500; 8]), 500);
+    }
+
+    #[test]
+    fn two_very_slow_accesses_are_enough() {
+        assert_eq!(least_ms_after(&[3600, 4400]), 3600);
+    }
+
+    #[test]
+    fn a_fast_access_ends_the_slowness() {
+        assert_eq!(least_ms_after(&[3600, 4400, 10]), 10);
     }
 }
