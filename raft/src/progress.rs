@@ -161,7 +161,7 @@ impl Progress {
     }
 
     /// Returns whether the next append repeats a probe, and must therefore have no entries. The first
-    /// probe may only be delayed. A copy for each heartbeat would then queue up behind it, and a slow
+    /// probe may still be on its way. A copy for each heartbeat would then queue up behind it, and a slow
     /// link would have to deliver all of them before the next entry.
     pub(crate) fn repeats_probe(&self) -> bool {
         self.has_probed

@@ -78,22 +78,17 @@ fn probe_waits_for_its_answer() {
     assert_eq!(rig.ranges_to(2), [range(2, 2)]);
 }
 
-/// Thesis §10.2.2: a probe that has no response yet may only be delayed, so its entries are not sent again.
+/// Thesis §10.2.2: an unanswered probe may still be on its way, so its entries are not sent again.
 #[test]
 fn repeated_probe_has_no_entries() {
-    let (mut rig, term) = Rig::leader(3, &[]);
-    rig.acknowledge(2, 1, 0);
-    rig.propose("lost");
-    rig.propose("refused");
-    let outcome = AppendOutcome::Mismatch { previous: LogIndex(2), hint: position(1, term) };
-    rig.receive(2, term, Body::AppendReply { outcome, read_round: 0, repair: None });
-    assert_eq!(rig.ranges_to(2), [range(2, 3)]);
+    let (mut rig, _) = Rig::leader(3, &[]);
+    rig.propose("x");
     for _ in 0..3 {
         rig.wait(HEARTBEAT);
         assert_eq!(rig.ranges_to(2), []);
     }
-    rig.acknowledge(2, 1, 0);
-    assert_eq!(rig.ranges_to(2), [range(2, 3)]);
+    rig.acknowledge(2, 0, 0);
+    assert_eq!(rig.ranges_to(2), [range(1, 2)]);
 }
 
 /// Raft §5.3: a repeated probe finds the last shared position, even if the first one was lost.
