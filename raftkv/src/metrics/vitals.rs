@@ -4,6 +4,7 @@ use parking_lot::Mutex;
 use protocol::internal::operations::SpaceNeed;
 use replica::internal::driver::Measurements;
 use std::collections::VecDeque;
+use std::iter::once;
 use std::time::{Duration, Instant};
 
 /// Older attempts to fetch a snapshot are not counted.
@@ -76,9 +77,15 @@ impl DiskActivity {
     }
 }
 
-/// The start of each of the latest periods in which accesses to the disk have finished, and the fastest access in it.
+/// The latest periods in which accesses to the disk have finished.
 #[derive(Default)]
-pub(crate) struct AccessTimes(Mutex<VecDeque<(Instant, Duration)>>);
+pub(crate) struct AccessTimes(Mutex<VecDeque<Period>>);
+
+struct Period {
+    start: Instant,
+    fastest: Duration,
+    slowest: Duration,
+}
 
 impl AccessTimes {
     /// Records an access that has just finished.
@@ -89,35 +96,53 @@ impl AccessTimes {
     fn record_between(&self, began: Instant, finished: Instant) {
         let time = finished.duration_since(began);
         let mut periods = self.0.lock();
-        match periods.back_mut().filter(|(start, _)| finished.duration_since(*start) < PERIOD) {
-            Some((_, fastest)) => *fastest = time.min(*fastest),
-            None => periods.push_back((finished, time)),
+        match periods.back_mut().filter(|period| finished.duration_since(period.start) < PERIOD) {
+            Some(period) => (period.fastest, period.slowest) = (time.min(period.fastest), time.max(period.slowest)),
+            None => periods.push_back(Period { start: finished, fastest: time, slowest: time }),
         }
         if periods.len() > PERIODS as usize {
             periods.pop_front();
         }
     }
 
-    /// How long each of the latest accesses has taken at least, or zero if there were too few.
-    pub(crate) fn least(&self) -> Duration {
-        let (mut least, mut waited) = (Duration::MAX, Duration::ZERO);
-        for (count, (_, fastest)) in (1..).zip(self.0.lock().iter().rev()) {
-            least = least.min(*fastest);
-            waited += *fastest;
-            // Accesses that span several periods count for all of them. Otherwise the slowest disks would be
-            // reported last.
-            if count == PERIODS || count > 1 && waited >= PERIODS * PERIOD {
-                return least;
-            }
-        }
-        Duration::ZERO
+    /// How long each of the latest accesses has taken at least, or zero if there were too few. The current access has
+    /// taken `unfinished` so far, which can show that the disk is slow, but not that it is fast.
+    fn least(&self, unfinished: Duration) -> Duration {
+        let periods = self.0.lock();
+        let finished = periods.iter().rev().map(|period| (period.fastest, period.slowest));
+        least_in(finished.clone()).max(least_in(once((unfinished, unfinished)).chain(finished)))
     }
+}
+
+/// Takes the fastest and the slowest access of each period, beginning with the latest period.
+fn least_in(periods: impl Iterator<Item = (Duration, Duration)>) -> Duration {
+    let (mut least, mut waited) = (Duration::MAX, Duration::ZERO);
+    for (count, (fastest, slowest)) in (1..).zip(periods) {
+        least = least.min(fastest);
+        waited += slowest;
+        // Accesses that span several periods count for all of them. Otherwise the slowest disks would be
+        // reported last.
+        if count == PERIODS || count > 1 && waited >= PERIODS * PERIOD {
+            return least;
+        }
+    }
+    Duration::ZERO
 }
 
 impl Vitals {
     /// How long the oldest unfinished write to the disk has taken so far.
     pub(crate) fn disk_wait(&self) -> Duration {
         self.log.wait().max(self.probe.wait())
+    }
+
+    /// How long each of the latest durable writes has taken at least.
+    pub(crate) fn sync_time(&self) -> Duration {
+        self.sync_times.least(self.disk_wait())
+    }
+
+    /// How long each of the latest reads has taken at least.
+    pub(crate) fn read_time(&self) -> Duration {
+        self.read_times.least(self.read.wait())
     }
 
     pub(crate) fn begin_snapshot(&self) {
@@ -154,18 +179,23 @@ mod tests {
 
     /// Records consecutive accesses after ten seconds of fast ones.
     fn least_ms_after(times_ms: &[u64]) -> u128 {
+        least_ms_while_waiting(times_ms, 0)
+    }
+
+    fn least_ms_while_waiting(times_ms: &[u64], unfinished_ms: u64) -> u128 {
         let (times, mut now) = (AccessTimes::default(), Instant::now());
         for time in [10; 1000].iter().chain(times_ms).map(|ms| Duration::from_millis(*ms)) {
             times.record_between(now, now + time);
             now += time;
         }
-        times.least().as_millis()
+        times.least(Duration::from_millis(unfinished_ms)).as_millis()
     }
 
     #[test]
     fn one_stall_does_not_make_a_disk_slow() {
         assert_eq!(least_ms_after(&[4900]), 10);
         assert_eq!(least_ms_after(&[4900, 400]), 10);
+        assert_eq!(least_ms_while_waiting(&[], 4900), 10);
     }
 
     #[test]
@@ -180,7 +210,14 @@ mod tests {
     }
 
     #[test]
+    fn the_second_access_counts_before_it_finishes() {
+        assert_eq!(least_ms_while_waiting(&[4900], 300), 300);
+        assert_eq!(least_ms_while_waiting(&[400, 400, 3600, 400], 500), 400);
+    }
+
+    #[test]
     fn a_fast_access_ends_the_slowness() {
         assert_eq!(least_ms_after(&[3600, 4400, 10]), 10);
+        assert_eq!(least_ms_while_waiting(&[3600, 4400, 10], 4900), 10);
     }
 }

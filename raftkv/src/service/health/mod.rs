@@ -103,8 +103,8 @@ impl Health {
         let disk_wait = vitals.disk_wait().max(self.read_wait());
         let found = self.node.findings.lock();
         Symptoms {
-            sync_time: vitals.sync_times.least(),
-            read_time: vitals.read_times.least(),
+            sync_time: vitals.sync_time(),
+            read_time: vitals.read_time(),
             disk_wait,
             flush_wait,
             has_read_errors: found.read_error.is_some(),

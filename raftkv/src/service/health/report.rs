@@ -115,8 +115,8 @@ impl Health {
             write_buckets,
             read_buckets,
             settings: Some(node.settings.list()),
-            sync_us: microseconds(vitals.sync_times.least()),
-            read_us: microseconds(vitals.read_times.least()),
+            sync_us: microseconds(vitals.sync_time()),
+            read_us: microseconds(vitals.read_time()),
             commit_us: measured.commit_time.map(microseconds),
             shortages: node
                 .limit_uses(driver.role == Role::Leader)
