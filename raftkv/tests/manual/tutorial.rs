@@ -25,12 +25,22 @@ const PAGE: &str = "docs/tutorial.md";
 
 #[test]
 fn the_shell_commands_print_what_the_tutorial_shows() {
+    follow_in("bash --norc --noediting");
+}
+
+#[test]
+#[ignore = "needs zsh: make test-all"]
+fn the_shell_commands_print_the_same_in_zsh() {
+    follow_in("zsh --no-rcs --no-zle --prompt-subst --no-prompt-cr");
+}
+
+fn follow_in(shell: &str) {
     // The directory stands in for the root of the repository.
     let directory = tempfile::tempdir().unwrap();
     fs::create_dir(directory.path().join("target")).unwrap();
     symlink(cli_binary().parent().unwrap(), directory.path().join("target/debug")).unwrap();
     let cluster = directory.path().join("kv");
-    let mut terminals = [1, 2, 3].map(|number| Terminal::open(directory.path(), number));
+    let mut terminals = [1, 2, 3].map(|number| Terminal::open(shell, directory.path(), number));
     for (number, step) in steps() {
         let terminal = &mut terminals[number - 1];
         match step {
@@ -166,10 +176,10 @@ struct Terminal {
 }
 
 impl Terminal {
-    fn open(directory: &Path, number: usize) -> Terminal {
+    fn open(shell: &str, directory: &Path, number: usize) -> Terminal {
         let screen = directory.join(format!("terminal-{number}"));
         let script = Command::new("script")
-            .args(["--quiet", "--command", "exec bash --norc --noediting", "/dev/null"])
+            .args(["--quiet", "--command", &format!("exec {shell}"), "/dev/null"])
             .current_dir(directory)
             .env_clear()
             .env("PATH", env::var("PATH").unwrap())
@@ -183,7 +193,7 @@ impl Terminal {
             .expect("script is part of util-linux");
         let mut terminal = Terminal { script, screen, seen: 0, is_busy: false };
         // The prompt shows the exit code of the last command that failed in a block, or 0.
-        terminal.run("stty cols 100 rows 50; trap 'code=$?' ERR; PS1='\\n[exit $code]\\n'; PS2=\n");
+        terminal.run("stty cols 100 rows 50; trap 'code=$?' ERR; PS1=$'\\n[exit $code]\\n'; PS2=\n");
         terminal
     }
 
