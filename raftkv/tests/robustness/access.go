@@ -62,7 +62,9 @@ func (r *run) startIntruder() {
 		}
 		try := func(pause time.Duration, attempts []attempt, mayReachOld func() bool) {
 			r.monitors.overlap(pause, func(ctx context.Context) {
-				isDue := m.isSuspect.Load() || r.mayStall.Load() || rand.N(10) == 0
+				// A stall affects every member. The full rate at more than three of them would overload two cores.
+				isStalled := r.mayStall.Load() && rand.N(len(r.members)) < 3
+				isDue := m.isSuspect.Load() || isStalled || rand.N(10) == 0
 				if chosen := attempts[rand.N(len(attempts))]; isDue && !mayReachOld() && chosen.send(ctx) == nil {
 					r.violate(intrusion, "%v has served a user without a role: %s", m, chosen.name)
 				}
