@@ -110,6 +110,15 @@ func (v *verdicts) isFull() bool {
 	return false
 }
 
+// needsSnapshot reports whether a member says about itself that it is catching up from a snapshot.
+func (v *verdicts) needsSnapshot(m *member) bool {
+	v.mutex.Lock()
+	defer v.mutex.Unlock()
+	return slices.ContainsFunc(v.latest[m].Problems, func(p problem) bool {
+		return p.names(m) && p.Kind == "behind" && strings.Contains(p.Message, "from a snapshot")
+	})
+}
+
 // checkNamed waits until every unaffected member names each victim.
 func (r *run) checkNamed(f fault, victims []*member, began time.Time) {
 	deadline := began.Add(r.limits.named)
