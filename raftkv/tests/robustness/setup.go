@@ -26,7 +26,7 @@ func (r *run) setUp() {
 	r.Environment = append(settings, fmt.Sprint("RAFTKV_RESOURCES_MEMORY_MIB=", memoryMiB))
 	r.slowDown()
 	if r.plan.start == lastRelease {
-		r.Program = r.tool("RELEASED_SERVER", "released")
+		r.Program = r.tool("RELEASED_SERVER", "last-release")
 	}
 	r.create(r.plan.size)
 	r.Program = program("raftkv")
