@@ -175,7 +175,7 @@ test-long: build $(if $(IS_X86_64),boot-demo) ## Run the tests that take minutes
 	$(RELEASE_TESTS) --ignored --nocapture a_hundred_thousand_times
 
 MINUTES ?= 10
-test-robustness: build ## Run the torture test and etcd's judge, for about twice MINUTES minutes (needs Go and root)
+test-robustness: build ## Run the torture test and etcd's judge, for about twice MINUTES minutes (needs Go and root; 12 min more at first)
 	@scripts/setup etcd last-release
 	scripts/test-robustness "$(CARGO_TARGET_DIR)/release" -seconds $$((60 * $(MINUTES))) -leases 100000 -restores 1000
 	@# Only nodes that keep running can show a creep.
