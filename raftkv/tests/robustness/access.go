@@ -62,7 +62,7 @@ func (r *run) startIntruder() {
 		}
 		try := func(pause time.Duration, attempts []attempt, mayReachOld func() bool) {
 			r.monitors.overlap(pause, func(ctx context.Context) {
-				// A stall affects every member. The full rate at more than three of them would overload two cores.
+				// A stall affects every member, but sending at the full rate to more than three would overload two cores.
 				isStalled := r.mayStall.Load() && rand.N(len(r.members)) < 3
 				isDue := m.isSuspect.Load() || isStalled || rand.N(10) == 0
 				if chosen := attempts[rand.N(len(attempts))]; isDue && !mayReachOld() && chosen.send(ctx) == nil {

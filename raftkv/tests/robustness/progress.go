@@ -68,7 +68,7 @@ func (r *run) probe(api string, m *member, attempt func(ctx context.Context, key
 		waits := !wasServed.Swap(false)
 		// The history of compact_age_min can exceed the quota of a plan with early compaction.
 		isExcused := r.mayStall.Load() || m != nil && m.isSick.Load() || r.plan.earlyCompaction && r.verdicts.isFull()
-		// The logs are so short that a fault of a few seconds can cost a snapshot, whose transfer has no time limit.
+		// The nodes keep so little log that a member may need a snapshot after a fault of a few seconds.
 		isExcused = isExcused || m != nil && m.isSuspect.Load() && r.verdicts.needsSnapshot(m)
 		if seen.observe("unserved", waits && !isExcused) > r.limits.served {
 			broken := majorityStalls
