@@ -28,6 +28,8 @@ type fault struct {
 	mayHeal bool
 	// Writes use the leader's whole link, so a member that is behind receives entries no faster than they are written.
 	fillsLink bool
+	// A leader measures the fault for seconds before it hands over, and its first transfer can time out.
+	delaysHandover bool
 }
 
 type (
@@ -70,7 +72,7 @@ var faults = []fault{
 	{name: "one-way partition", inject: onLinks(bed.Link{Loss: 1})},
 	{name: "partition of all", inject: onMachine(bed.Fault{Link: &bed.Link{Loss: 1}}), scope: ofMajority},
 	{name: "packet loss", inject: onLinks(bed.Link{Loss: 0.25}), needsUpgrade: true},
-	{name: "narrow link", inject: onLinks(bed.Link{Protocol: "udp", BitsPerSecond: 1_000_000, BothWays: true}), needsUpgrade: true},
+	{name: "narrow link", inject: onLinks(bed.Link{Protocol: "udp", BitsPerSecond: 1_000_000, BothWays: true}), delaysHandover: true, needsUpgrade: true},
 	{name: "long link", inject: onLinks(bed.Link{Delay: 50 * time.Millisecond, BothWays: true}), scope: ofPath, isSilent: true},
 	{name: "reordering", inject: onLinks(bed.Link{Reorder: 0.05, BothWays: true}), scope: ofPath, isSilent: true},
 	{name: "dead flow", inject: onLinks(bed.Link{DeadFlows: true, BothWays: true}), scope: ofPath, isSilent: true, needsUpgrade: true},

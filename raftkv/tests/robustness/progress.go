@@ -70,17 +70,25 @@ func (r *run) probe(api string, m *member, attempt func(ctx context.Context, key
 		isExcused := r.mayStall.Load() || m != nil && m.isSick.Load() || r.plan.earlyCompaction && r.verdicts.isFull()
 		// The nodes keep so little log that a member may need a snapshot after a fault of a few seconds.
 		isExcused = isExcused || m != nil && m.isSuspect.Load() && r.verdicts.needsSnapshot(m)
-		if seen.observe("unserved", waits && !isExcused) > r.limits.served {
+		if limit := r.servedLimit(); seen.observe("unserved", waits && !isExcused) > limit {
 			broken := majorityStalls
 			if m != nil && m.isSuspect.Load() {
 				broken = clientStranded
 			}
-			r.violate(broken, "%s has not been served for %v: %.300s", name, r.limits.served, failure.Load())
+			r.violate(broken, "%s has not been served for %v: %.300s", name, limit, failure.Load())
 		}
 		if seen.observe("deceived", waits && r.verdicts.areOK(observers, time.Time{}) == nil) > r.limits.served {
 			r.violate(falseOK, "the verdict is ok, but %s has not been served for %v: %.300s", name, r.limits.served, failure.Load())
 		}
 	})
+}
+
+// servedLimit returns how long a client of a healthy majority may wait during the current step.
+func (r *run) servedLimit() time.Duration {
+	if r.isHandoverSlow.Load() {
+		return 2 * r.limits.served
+	}
+	return r.limits.served
 }
 
 // awaitProbes waits until each probe has been served again, and its check has noticed that.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"flag"
 	"os/exec"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -39,8 +40,10 @@ type run struct {
 	limits limits
 	// The current fault leaves no healthy majority, or stops writes as the manual says.
 	mayStall atomic.Bool
-	usage    map[*member][]usage
-	cleanups []func()
+	// The leader has a fault that delays its handover.
+	isHandoverSlow atomic.Bool
+	usage          map[*member][]usage
+	cleanups       []func()
 
 	// A restore begins a new history, and replaces these fields.
 	traffic  *traffic
@@ -128,6 +131,7 @@ func (r *run) perform(s step) {
 	r.beginStep(s.fault.name, s.action.name)
 	r.note("%v: %v, while %v leads", s, victims, ordered[0])
 
+	r.isHandoverSlow.Store(s.fault.delaysHandover && slices.Contains(victims, ordered[0]))
 	var remedies []remedy
 	if s.fault.inject != nil {
 		for _, each := range scenes {
@@ -138,7 +142,7 @@ func (r *run) perform(s step) {
 	began := time.Now()
 	verify := r.act(s, scenes[0])
 	if len(remedies) > 0 {
-		time.Sleep(time.Until(began.Add(cmp.Or(s.duration, r.limits.served+2*probeInterval))))
+		time.Sleep(time.Until(began.Add(cmp.Or(s.duration, r.servedLimit()+2*probeInterval))))
 		if s.duration == 0 && !s.fault.isSilent {
 			r.checkNamed(s.fault, victims, began)
 		}
@@ -213,6 +217,7 @@ func (r *run) recover() {
 	r.waitHealthy()
 	r.checkCalm()
 	r.mayStall.Store(false)
+	r.isHandoverSlow.Store(false)
 	for _, m := range r.members {
 		m.mayExit.Store(false)
 		m.isSick.Store(false)
