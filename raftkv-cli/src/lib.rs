@@ -41,9 +41,8 @@ use std::process::ExitCode;
 /// Parses the command line, runs the command and returns the exit code.
 #[doc(hidden)]
 pub fn main() -> ExitCode {
-    // On a usage error, the process exits here with code 2.
     let Arguments { globals, command } =
-        Arguments::parse_line(std::env::args_os()).unwrap_or_else(|error| error.exit());
+        Arguments::parse_line(std::env::args_os()).unwrap_or_else(|error| exit_with_usage(&error));
     if globals.verbose {
         log_to_stderr();
     } else {
@@ -130,6 +129,17 @@ fn report(failure: &Failure) -> ExitCode {
         output::print_failure(failure);
     }
     ExitCode::from(failure.code.number())
+}
+
+/// Prints help or a usage error. clap fits only its help to the terminal.
+fn exit_with_usage(error: &clap::Error) -> ! {
+    let text = error.to_string();
+    let fitted = output::fit_to_stderr(&text);
+    if !error.use_stderr() || fitted == text {
+        error.exit();
+    }
+    output::print_stderr(fitted.trim_end());
+    std::process::exit(error.exit_code());
 }
 
 /// Prints the client library's warnings, which report that a guarantee does not hold.

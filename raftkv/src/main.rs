@@ -59,7 +59,7 @@ enum Command {
 }
 
 fn main() {
-    let matches = Arguments::command().get_matches();
+    let matches = Arguments::command().try_get_matches().unwrap_or_else(|error| commands::exit_with_usage(&error));
     let command = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).command;
     let (_, options) = matches.subcommand().expect("clap requires a command");
     if matches!(command, Command::Backup(_) | Command::Restore(_)) {

@@ -71,12 +71,28 @@ impl Failure {
 
 /// Prints an error with its causes, and returns its exit code.
 pub(crate) fn report(failure: &Failure) -> u8 {
-    let text = format!("error: {}", with_causes(&failure.error));
+    tell(&fit_to_stderr(&format!("error: {}", with_causes(&failure.error))));
+    failure.status.0
+}
+
+/// Prints help or a usage error. clap fits only its help to the terminal.
+pub(crate) fn exit_with_usage(error: &clap::Error) -> ! {
+    let text = error.to_string();
+    let fitted = fit_to_stderr(&text);
+    if !error.use_stderr() || fitted == text {
+        error.exit();
+    }
+    // If stderr is broken, there is nowhere to report it.
+    let _ = std::io::stderr().write_all(fitted.as_bytes());
+    std::process::exit(error.exit_code());
+}
+
+/// Breaks the first line of an error between words if standard error is a terminal.
+fn fit_to_stderr(text: &str) -> String {
     let width = terminal_size::terminal_size_of(std::io::stderr()).map(|(width, _)| usize::from(width.0));
     // Further lines are quoted from a file, or are commands to copy.
     let (first, rest) = text.split_at(text.find('\n').unwrap_or(text.len()));
-    tell(&(wrapped(first, width.filter(|width| *width > 0).unwrap_or(usize::MAX), 0, "  ") + rest));
-    failure.status.0
+    wrapped(first, width.filter(|width| *width > 0).unwrap_or(usize::MAX), 0, "  ") + rest
 }
 
 /// Prints a human-readable line to standard error.
