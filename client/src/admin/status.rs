@@ -206,6 +206,11 @@ impl Client {
         let addresses = others.map(|member| member.client_address.clone()).filter(|address| !asked.contains(address));
         let more = self.probe(addresses.collect()).await;
         answers.extend(more);
+        // While a late reply was on its way, a bootstrap or an election may have ended for the nodes that replied early.
+        let is_waiting = |status: &Status| status.under_repair || status.leader.is_none();
+        let waiting = answers.extract_if(.., |(_, status)| status.as_ref().is_ok_and(is_waiting));
+        let again = self.probe(waiting.map(|(address, _)| address).collect()).await;
+        answers.extend(again);
         self.learn(members.iter().map(|member| member.client_address.as_str()));
         Ok(arrange(answers, &members))
     }

@@ -61,6 +61,13 @@ pub(super) fn outage(all: &[Observation]) -> Option<Problem> {
                 "raftkv-cli status again in a second; if no leader is elected, test the links with raftkv-cli doctor"
             },
         )
+    } else if leader(all).is_some_and(|(_, status)| status.commit == 0 && status.log_last <= 1) {
+        // A leader has all committed entries, and this one has only the entry that begins its term.
+        (
+            Kind::Starting,
+            "the cluster has no data, and its first leader has not committed an entry yet".to_owned(),
+            check_logs,
+        )
     } else if is_all_empty(all) && intact == 0 {
         (
             Kind::NoMajority,

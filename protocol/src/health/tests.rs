@@ -184,6 +184,18 @@ fn a_new_cluster_that_waits_for_a_member_is_starting() {
 }
 
 #[test]
+fn a_leader_without_a_commit_is_starting_only_if_it_has_no_earlier_entries() {
+    for (log_last, is_starting) in [(0, true), (1, true), (2, false)] {
+        let verdict = after(3, |all| {
+            (2..=3).for_each(|id| *status(all, id) = StatusReply::default());
+            *status(all, 1) =
+                StatusReply { role: "leader".into(), term: 1, leader: 1, log_last, ..StatusReply::default() };
+        });
+        assert_eq!(verdict.is_starting(), is_starting, "{verdict:?}");
+    }
+}
+
+#[test]
 fn a_cluster_with_a_trace_of_data_is_not_starting() {
     let beside_a_new_node = |other: StatusReply| {
         after(3, |all| {

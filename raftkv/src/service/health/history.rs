@@ -158,7 +158,13 @@ mod tests {
     fn record(history: &mut History, second: u64, writes: u64, disk_wait_ms: u64) {
         let all = [Observation {
             member: Some(Member { id: 1, name: "n1".into(), kind: "voter".into(), ..Member::default() }),
-            status: Some(StatusReply { role: "leader".into(), leader: 1, term: 1, ..StatusReply::default() }),
+            status: Some(StatusReply {
+                role: "leader".into(),
+                leader: 1,
+                term: 1,
+                commit: 1,
+                ..StatusReply::default()
+            }),
             report: Some(Report { write_buckets: vec![0, writes], disk_wait_ms, ..Report::default() }),
             ..Observation::default()
         }];

@@ -87,7 +87,7 @@ impl Health {
         Some(Report {
             now_ms: wall_clock_ms(),
             is_replaying: node.is_replaying(),
-            is_new: self.started_empty && driver.repair.is_some(),
+            is_new: self.started_empty,
             disk_wait_ms: milliseconds(vitals.disk_wait()),
             disk_error: disk.error,
             disk_room_bytes: disk.room_bytes,

@@ -281,6 +281,27 @@ async fn a_cluster_that_waits_for_its_initial_members_is_starting() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_whose_last_member_starts_during_the_status_has_not_failed() {
+    let mut cluster = Cluster::provision(3);
+    let start = |cluster: &mut Cluster, position: usize| {
+        let mut command = Command::new(crate::common::RAFTKV);
+        command.env("RAFTKV_BOOTSTRAP", "unanimous");
+        cluster.nodes[position].start_with(command);
+    };
+    for position in 0..2 {
+        start(&mut cluster, position);
+        cluster.nodes[position].logs("serving").await;
+    }
+    start(&mut cluster, 2);
+    eventually("a healthy cluster", async || {
+        let (_, screen) = Terminal::start(cli(&cluster).env("NO_COLOR", "1").arg("status")).whole_screen();
+        assert!(!screen.starts_with("Failed") && !screen.to_lowercase().contains("disaster"), "{screen}");
+        screen.starts_with("Healthy").then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_status_on_a_terminal_begins_with_the_verdict() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.agreed_leader().await;
