@@ -4,7 +4,7 @@ use crate::client::{Client, Deadline, Done, Work, unexpected_response};
 use crate::error::Error;
 use crate::routing::directory::Address;
 use crate::routing::policy::{ONLY_ROUND, Purpose, Verdict, judge};
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use transport::proto::client as wire;
@@ -193,6 +193,24 @@ impl Client {
     /// Fails if every endpoint rejected this client because of certificates or permissions.
     /// Unreachable nodes are reported in the result.
     pub async fn cluster_status(&self) -> Result<Vec<MemberStatus>, Error> {
+        let nodes = self.ask_all_nodes().await?;
+        if self.has_moved_on(&nodes).await { self.ask_all_nodes().await } else { Ok(nodes) }
+    }
+
+    /// Whether a bootstrap, a join or an election has advanced since the nodes replied. Their replies can be seconds
+    /// apart, and a mixture from before and after such a step looks like an outage.
+    async fn has_moved_on(&self, nodes: &[MemberStatus]) -> bool {
+        let stage = |status: &Status| (status.under_repair, status.leader);
+        let waiting: HashMap<String, _> = nodes
+            .iter()
+            .filter_map(|node| Some((node.address.clone(), stage(node.status.as_ref().ok()?))))
+            .filter(|(_, (under_repair, leader))| *under_repair || leader.is_none())
+            .collect();
+        let answers = self.probe(waiting.keys().cloned().collect()).await;
+        answers.iter().any(|(address, status)| status.as_ref().is_ok_and(|status| stage(status) != waiting[address]))
+    }
+
+    async fn ask_all_nodes(&self) -> Result<Vec<MemberStatus>, Error> {
         let endpoints: Vec<String> = self.directory().configured().iter().map(ToString::to_string).collect();
         let mut answers = self.probe(endpoints).await;
         let all_refused = answers.iter().all(|(_, status)| status.as_ref().is_err_and(Error::is_permission));
@@ -206,11 +224,6 @@ impl Client {
         let addresses = others.map(|member| member.client_address.clone()).filter(|address| !asked.contains(address));
         let more = self.probe(addresses.collect()).await;
         answers.extend(more);
-        // While a late reply was on its way, a bootstrap or an election may have ended for the nodes that replied early.
-        let is_waiting = |status: &Status| status.under_repair || status.leader.is_none();
-        let waiting = answers.extract_if(.., |(_, status)| status.as_ref().is_ok_and(is_waiting));
-        let again = self.probe(waiting.map(|(address, _)| address).collect()).await;
-        answers.extend(again);
         self.learn(members.iter().map(|member| member.client_address.as_str()));
         Ok(arrange(answers, &members))
     }
