@@ -1,8 +1,10 @@
 package robustness
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -92,7 +94,7 @@ func (r *run) checkRecovery(recorded *model, reported []time.Time) (restorable [
 	slices.Reverse(reported)
 	rand.Shuffle(len(reported)-1, func(a, b int) { reported[a+1], reported[b+1] = reported[b+1], reported[a+1] })
 	for _, at := range reported[:min(len(reported), r.limits.restores)] {
-		revision, isExact := r.rehearse(recorded, backupDir, "--at", at.Format(time.RFC3339))
+		revision, isExact := r.rehearse(recorded, r.backupAt(at)...)
 		if !isExact {
 			continue
 		}
@@ -104,6 +106,30 @@ func (r *run) checkRecovery(recorded *model, reported []time.Time) (restorable [
 	}
 	r.note("  restored %d of the %d times that were reported as backed up", len(restorable), len(reported))
 	return restorable
+}
+
+// backupAt returns the arguments that restore a time of the running cluster. If that cluster descends from a time before
+// the upgrade, its backups cannot name their origin, so the operator must choose its history.
+func (r *run) backupAt(at time.Time) []string {
+	source := []string{backupDir, "--at", at.Format(time.RFC3339)}
+	if r.plan.start != lastRelease {
+		return source
+	}
+	// The command also lists the histories when it fails because a file is missing.
+	printed, _ := exec.Command(program("raftkv"), "catalog", "--json", backupDir).Output()
+	var newest struct{ History, Parent string }
+	origins := 0
+	for line := range bytes.Lines(printed) {
+		newest.Parent = ""
+		r.check(json.Unmarshal(line, &newest))
+		if newest.Parent == "" {
+			origins++
+		}
+	}
+	if origins > 1 {
+		return append(source, "--history", newest.History)
+	}
+	return source
 }
 
 // checkDate checks that a revision was the latest at about this time.
@@ -176,7 +202,7 @@ func restoreCluster(r *run, s scene) (verification, error) {
 	r.insist("snapshot", "save", source[0])
 	recorded, times := r.endHistory()
 	if len(times) > 0 {
-		source = []string{backupDir, "--at", times[s.variant%len(times)].Format(time.RFC3339)}
+		source = r.backupAt(times[s.variant%len(times)])
 	}
 	r.check(r.Erase())
 	for _, m := range r.members {
