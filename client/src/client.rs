@@ -436,14 +436,13 @@ impl Client {
                 _ => policy::attempt_timeout(purpose, deadline.remaining()),
             };
             // Nodes report progress during long scans, so the timeout applies to each reply.
-            let total_timeout = if matches!(work, Work::Call(_)) { timeout } else { CENTURY };
-            let given_up =
-                std::pin::pin!(self.abandoned(&connected, endpoint.address(), purpose, round, total_timeout));
+            let limits = matches!(work, Work::Call(_)).then_some((timeout, deadline));
+            let given_up = std::pin::pin!(self.abandoned(&connected, endpoint.address(), purpose, round, limits));
             let outcome = match work {
                 Work::Call(request) => call(&connected, request, given_up).await.map(Done::Call),
                 Work::Scan(request) => tokio::select! {
                     biased;
-                    opened = Box::pin(open_scan(&connected, endpoint.address(), request, timeout)) => opened,
+                    opened = Box::pin(open_scan(&connected, endpoint.address(), request, timeout, deadline)) => opened,
                     after = given_up => Err(Failure::Silent(after)),
                 },
                 Work::Watch(request) => tokio::select! {
@@ -538,8 +537,8 @@ impl Client {
             .await
     }
 
-    /// Waits until an attempt should be abandoned: after `timeout`, or once the node is
-    /// unresponsive. Returns the elapsed time.
+    /// Waits until an attempt should be abandoned: once the node is unresponsive, or its response is
+    /// overdue by the attempt's timeout and the request's deadline in `limits`. Returns the elapsed time.
     ///
     /// A write that must not be sent twice cannot be retried on another node, so it waits for this
     /// node to recover until another node becomes the leader.
@@ -549,9 +548,10 @@ impl Client {
         address: &Address,
         purpose: Purpose,
         round: u32,
-        timeout: Duration,
+        limits: Option<(Duration, Deadline)>,
     ) -> Duration {
         let began = Instant::now();
+        let timeout = limits.map_or(CENTURY, |(timeout, _)| timeout);
         // Most requests complete during this sleep, so they need only one timer.
         tokio::time::sleep_until(began + timeout.min(USUAL_LATENCY_MAX)).await;
         let unresponsive = async {
@@ -560,9 +560,13 @@ impl Client {
                 self.find_leader(Some(address)).await;
             }
         };
-        match Box::pin(tokio::time::timeout_at(began + timeout, unresponsive)).await {
-            Ok(()) => began.elapsed(),
-            Err(_) => timeout,
+        let overdue = async {
+            let Some((_, deadline)) = limits else { return std::future::pending().await };
+            connected.connection.overdue(began + timeout, deadline.at).await - began
+        };
+        tokio::select! {
+            () = Box::pin(unresponsive) => began.elapsed(),
+            after = Box::pin(overdue) => after,
         }
     }
 
@@ -684,14 +688,22 @@ async fn open_scan(
     address: &Address,
     request: &wire::ScanRequest,
     timeout: Duration,
+    deadline: Deadline,
 ) -> Result<Done, Failure> {
-    let silent = |_| Failure::Silent(timeout);
+    let (silent, reply_time_max) = (|_| Failure::Silent(timeout), deadline.remaining());
     // A scan is a read, so it is safe to retry. If the connection was closed, the caller dials once
     // more.
     let opened = tokio::time::timeout(timeout, connected.connection.scan(request)).await.map_err(silent)?;
     let mut stream = opened.map_err(|error| scan_failure(error, Failure::NotSent))?;
     let first = loop {
-        let reply = tokio::time::timeout(timeout, stream.next()).await.map_err(silent)?;
+        let since = Instant::now();
+        let reply = tokio::select! {
+            biased;
+            reply = stream.next() => reply,
+            due = connected.connection.overdue(since + timeout, since + reply_time_max) => {
+                return Err(Failure::Silent(due - since));
+            }
+        };
         let reply = reply.map_err(|error| scan_failure(error, Failure::Lost))?.ok_or(Failure::Nonsense)?;
         // A reply without a header only reports progress.
         if reply.header.is_some() {

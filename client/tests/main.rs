@@ -7,5 +7,6 @@ mod common;
 mod coordination;
 mod session_model;
 mod sessions;
+mod slow_links;
 mod unknown_outcomes;
 mod watch;

@@ -320,7 +320,7 @@ pub fn silence_timeout(round: u32) -> Duration {
 
 /// Returns how long a responsive node may take for one attempt: a third of the remaining time, so
 /// that two other nodes can be tried. A write that must not be sent twice gets all the remaining
-/// time.
+/// time. The time that a large value spends on the link is added to this.
 pub fn attempt_timeout(purpose: Purpose, remaining: Duration) -> Duration {
     let least = match purpose {
         Purpose::Write => remaining,

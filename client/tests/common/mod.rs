@@ -80,6 +80,8 @@ pub struct Script {
     pub kept: Mutex<Vec<Responder>>,
     pub seen: Mutex<Vec<Request>>,
     pub scans: Mutex<Vec<wire::ScanRequest>>,
+    /// The value of a scan's first key. Otherwise, each value equals its key.
+    pub first_value: Option<bytes::Bytes>,
     /// The number of keys after which a scan is interrupted.
     pub scan_breaks_after: Option<usize>,
     /// Interrupts a scan. The test chooses the moment, because a reset also discards keys that the
@@ -175,11 +177,13 @@ impl ClientService for Script {
     fn scan(&self, _client: &Identity, request: wire::ScanRequest, mut responder: ScanResponder) {
         self.scans.lock().unwrap().push(request.clone());
         let (breaks_after, break_now) = (self.scan_breaks_after, self.break_now.clone());
+        let mut first_value = self.first_value.clone();
         tokio::spawn(async move {
             let range = request.range.unwrap_or_default();
             let keys = ["a", "b", "c", "d"].into_iter().filter(|key| key.as_bytes() >= range.start.as_ref());
             for key in keys.take(breaks_after.unwrap_or(usize::MAX)) {
-                let kvs = vec![wire::KeyValue { key: key.into(), value: key.into(), ..wire::KeyValue::default() }];
+                let value = first_value.take().unwrap_or_else(|| key.into());
+                let kvs = vec![wire::KeyValue { key: key.into(), value, ..wire::KeyValue::default() }];
                 let reply = wire::ScanReply { header: Some(header()), kvs, ..wire::ScanReply::default() };
                 if responder.send(reply).await.is_err() {
                     return;

@@ -51,6 +51,13 @@ struct BoundedCubic {
     baseline: Baseline,
     /// Whether the average round trip shows a queue. Unlike single samples, it excludes the delay of acknowledgements.
     is_queueing: bool,
+    acknowledged_bytes: u64,
+}
+
+/// Returns how many bytes the other side has acknowledged, which quinn tells only the controller.
+pub(crate) fn acknowledged_bytes(connection: &quinn::Connection) -> u64 {
+    let controller = connection.congestion_state().into_any().downcast::<BoundedCubic>();
+    controller.map_or(0, |controller| controller.acknowledged_bytes)
 }
 
 /// The average round trip of the path without a queue. quinn's own minimum never rises, so it would make a route that
@@ -127,12 +134,21 @@ impl ControllerFactory for Traffic {
         let loss = Loss { delivered_bytes: INITIAL_WINDOW_BYTES, lost_bytes: 0 };
         let cubic = Arc::new(cubic).build(now, mtu);
         let (queue, baseline) = (Queue::default(), Baseline::new(now));
-        Box::new(BoundedCubic { cubic, traffic: *self, loss, queue, baseline, is_queueing: false })
+        Box::new(BoundedCubic {
+            cubic,
+            traffic: *self,
+            loss,
+            queue,
+            baseline,
+            is_queueing: false,
+            acknowledged_bytes: 0,
+        })
     }
 }
 
 impl Controller for BoundedCubic {
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, is_app_limited: bool, round_trip: &RttEstimator) {
+        self.acknowledged_bytes += bytes;
         self.loss.record(bytes, 0);
         self.is_queueing = self.baseline.record(now, round_trip.get());
         // This uses the shortest round trip ever. If a full queue could pass for none, no loss would drain it.

@@ -22,7 +22,7 @@
 //! Per-address limits are not supported.
 
 pub(crate) mod alert;
-mod congestion;
+pub(crate) mod congestion;
 pub(crate) mod dial;
 pub(crate) mod error;
 mod etcd_clients;

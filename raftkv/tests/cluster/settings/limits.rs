@@ -59,7 +59,7 @@ async fn the_product_still_works_with_the_lowest_sizes_and_accepts_the_highest()
         cluster.run(line);
     }
     cluster.run("settings set value_bytes_max 30MiB");
-    // One attempt gets a third of the timeout, and a busy machine needs seconds for this value.
+    // The node gets a third of the timeout, and a busy machine needs seconds for this value.
     let client = Client::builder().endpoints([cluster.nodes[0].client_address()]).credentials(cluster.credentials());
     let client = client.timeout(DEADLINE).build().unwrap();
     client.put(("k", vec![1; 30 << 20])).await.unwrap();

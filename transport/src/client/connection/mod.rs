@@ -14,6 +14,7 @@
 //! got no reply. This module never retries a request.
 
 mod connect;
+mod transfers;
 
 use crate::client::admin::{self, AdminError};
 use crate::client::codec::{DRAINED, kind};
@@ -35,6 +36,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, Semaphore, oneshot};
+use transfers::Transfers;
 
 /// The frame kind of this protocol's Hello on the peer port. It is a frame kind of the peer
 /// protocol.
@@ -57,7 +59,7 @@ pub const REPLY_BYTES_MAX: usize = 128 << 20;
 /// The number of a request that is sent together with the Hello.
 const EARLY_REQUEST: u64 = 1;
 
-/// How often [`ClientConnection::unresponsive`] checks the traffic.
+/// How often [`ClientConnection::unresponsive`] and [`ClientConnection::overdue`] check the traffic.
 const TRAFFIC_INTERVAL: Duration = Duration::from_millis(100);
 /// Round trips that an acknowledgement may take.
 const ACKNOWLEDGEMENT_ROUND_TRIPS: u32 = 4;
@@ -98,6 +100,7 @@ struct Inner {
     wake: Notify,
     calls: Semaphore,
     unwritten_bytes: Semaphore,
+    transfers: Arc<Transfers>,
 }
 
 #[derive(Default)]
@@ -292,6 +295,14 @@ impl ClientConnection {
         }
     }
 
+    /// Waits until a response is overdue: until `due`, plus the time that large requests and replies
+    /// spend on the link, but not beyond `deadline`. A transfer that is too slow to end before
+    /// `deadline` adds no time, so that the caller can try another node. Returns when the response was due.
+    #[doc(hidden)]
+    pub async fn overdue(&self, due: tokio::time::Instant, deadline: tokio::time::Instant) -> tokio::time::Instant {
+        self.inner.transfers.overdue(due, deadline).await
+    }
+
     /// Counts the datagrams sent and received.
     fn datagrams(&self) -> (u64, u64) {
         let stats = self.inner.connection.stats();
@@ -352,7 +363,7 @@ impl ClientConnection {
         put_frame(&mut out, kind::SCAN, 1, request);
         send.write_chunk(out.freeze()).await.map_err(|cause| broken(cause.to_string()))?;
         send.finish().map_err(|cause| broken(cause.to_string()))?;
-        Ok(ScanStream { reader: FrameReader::new(receive), done: false })
+        Ok(ScanStream { reader: FrameReader::new(receive), transfers: self.inner.transfers.clone(), done: false })
     }
 
     /// Starts a watch on a stream of its own. Waits while the node allows no more streams.
@@ -463,6 +474,7 @@ impl Inner {
             wake: Notify::new(),
             calls: Semaphore::new(CALLS_MAX),
             unwritten_bytes: Semaphore::new(UNWRITTEN_BYTES_MAX),
+            transfers: Arc::new(Transfers::new(connection.clone())),
         });
         tokio::spawn(write_requests(inner.clone(), send));
         let ending = EndOnDrop { inner: inner.clone(), cause: "the connection's runtime has shut down".to_owned() };
@@ -578,6 +590,7 @@ async fn write_requests(inner: Arc<Inner>, mut stream: SendStream) {
             }
             continue;
         }
+        inner.transfers.begin_upload(out.len());
         if let Err(error) = stream.write_chunk(out.freeze()).await {
             // After a lost connection the reader fails the pending calls, once it has read the
             // replies that have arrived.
@@ -593,7 +606,7 @@ async fn write_requests(inner: Arc<Inner>, mut stream: SendStream) {
 async fn read_replies(mut ending: EndOnDrop, mut reader: FrameReader) {
     let inner = ending.inner.clone();
     ending.cause = loop {
-        match reader.next(REPLY_BYTES_MAX).await {
+        match inner.transfers.download(&mut reader).await {
             Ok(Some(frame)) => {
                 let number = frame.request;
                 match Response::decode(frame) {
@@ -627,6 +640,7 @@ fn explain(inner: &Inner, error: &dyn std::error::Error) -> String {
 /// The replies to one scan. Dropping it tells the node to stop.
 pub struct ScanStream {
     reader: FrameReader,
+    transfers: Arc<Transfers>,
     done: bool,
 }
 
@@ -640,7 +654,7 @@ impl ScanStream {
             return Ok(None);
         }
         let broken = |cause: String| ScanError::Broken { cause };
-        let frame = self.reader.next(REPLY_BYTES_MAX).await.map_err(|cause| {
+        let frame = self.transfers.download(&mut self.reader).await.map_err(|cause| {
             let not_taken = "the client stopped reading for too long, so the node closed the stream".to_owned();
             broken(if cause.is_reset_as_unread() { not_taken } else { cause.to_string() })
         })?;
