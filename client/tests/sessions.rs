@@ -40,7 +40,8 @@ async fn a_write_that_gets_no_answer_goes_again_before_the_deadline() {
     let (live, on_live) = cluster.start(Script::default());
     let client = cluster.client(&[&silent, &live], std::time::Duration::from_secs(6));
     client.put(("k", "v")).await.unwrap();
-    assert_eq!(on_silent.numbers(), on_live.numbers());
+    // If connecting to the other node takes long, the second attempt goes to the first node.
+    assert_eq!([on_silent.numbers(), on_live.numbers()].concat(), [(1, 1, 1); 2]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -80,6 +80,8 @@ async fn rejections_and_lost_reads_leave_no_doubt() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_without_a_response_has_an_unknown_outcome() {
     let (_cluster, client) = leader([Answer::Keep, Answer::Keep, Answer::Keep], Duration::from_secs(3));
+    // A change of the log level is not repeated, so it must not depend on how long connecting takes.
+    client.status().await.unwrap();
     let address = client.configured_endpoints().remove(0);
     let level = operations::request::Kind::LogLevel(LogLevelChange { filter: Some("debug".into()), duration_ms: 1 });
     let (revoked, audited, logged) =

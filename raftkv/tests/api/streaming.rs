@@ -3,7 +3,7 @@
 
 #![expect(clippy::print_stderr, reason = "a test that cannot go on fails, and says what it met")]
 
-use crate::common::{Cluster, eventually, stderr};
+use crate::common::{Cluster, DEADLINE, eventually, stderr};
 use bytes::Bytes;
 use client::{Compare, NewLease, Operation, Put, Range, Scan, SortBy, Transaction, Watch, WatchEvent};
 use std::io::Read;
@@ -165,7 +165,9 @@ async fn questions_that_look_at_much_hold_up_only_one_another() {
         let every_key = || Compare::version_in(Range::all()).equals(1);
         (0..times).fold(Transaction::new(), |transaction, _| transaction.when(every_key()))
     };
-    let asking = cluster.client();
+    // On a busy machine, the reads below take longer than the usual timeout.
+    let asking = client::Client::builder().endpoints([cluster.nodes[0].client_address()]).timeout(DEADLINE);
+    let asking = asking.credentials(cluster.credentials()).build().unwrap();
     let mut asked = tokio::task::JoinSet::new();
     for _ in 0..50 {
         let asking = asking.clone();
@@ -180,7 +182,9 @@ async fn questions_that_look_at_much_hold_up_only_one_another() {
         let answer = get().await.unwrap();
         assert!(matches!(answer, Response::Get(wire::GetReply { kv: Some(_), .. })), "{answer:?}");
     }
-    assert!(asked.try_join_next().is_none_or(|first| first.unwrap().is_ok()));
+    if let Some(first) = asked.try_join_next() {
+        first.unwrap().unwrap();
+    }
     // The clients have disconnected, so the node stops working on their transactions.
     asked.shutdown().await;
     drop(asking);
