@@ -3,7 +3,7 @@
 
 #![expect(clippy::print_stderr, reason = "a test that cannot go on fails, and says what it met")]
 
-use crate::common::{Cluster, DEADLINE, eventually, stderr};
+use crate::common::{Cluster, eventually, stderr};
 use bytes::Bytes;
 use client::{Compare, NewLease, Operation, Put, Range, Scan, SortBy, Transaction, Watch, WatchEvent};
 use std::io::Read;
@@ -166,8 +166,7 @@ async fn questions_that_look_at_much_hold_up_only_one_another() {
         (0..times).fold(Transaction::new(), |transaction, _| transaction.when(every_key()))
     };
     // On a busy machine, the reads below take longer than the usual timeout.
-    let asking = client::Client::builder().endpoints([cluster.nodes[0].client_address()]).timeout(DEADLINE);
-    let asking = asking.credentials(cluster.credentials()).build().unwrap();
+    let asking = cluster.patient_client();
     let mut asked = tokio::task::JoinSet::new();
     for _ in 0..50 {
         let asking = asking.clone();

@@ -369,6 +369,12 @@ impl Cluster {
         self.client_with(self.nodes.iter().map(|node| node.client_address().to_owned()).collect())
     }
 
+    /// Returns a client of the first node, for requests that take seconds on a busy machine.
+    pub fn patient_client(&self) -> client::Client {
+        let builder = client::Client::builder().endpoints([self.nodes[0].client_address()]);
+        builder.credentials(self.credentials()).timeout(DEADLINE).build().unwrap()
+    }
+
     /// Returns a client that knows all nodes and tries this one first.
     pub fn client_from(&self, node: usize) -> client::Client {
         let ordered = (0..self.nodes.len()).map(|offset| (node + offset) % self.nodes.len());

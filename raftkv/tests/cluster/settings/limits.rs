@@ -3,7 +3,7 @@
 use super::{refused, verdict_until};
 use crate::common::https::{request, url};
 use crate::common::load::Load;
-use crate::common::{Cluster, DEADLINE, eventually};
+use crate::common::{Cluster, eventually};
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
 use client::{Client, Error, Get, Operation, Put, Transaction};
@@ -60,8 +60,7 @@ async fn the_product_still_works_with_the_lowest_sizes_and_accepts_the_highest()
     }
     cluster.run("settings set value_bytes_max 30MiB");
     // The node gets a third of the timeout, and a busy machine needs seconds for this value.
-    let client = Client::builder().endpoints([cluster.nodes[0].client_address()]).credentials(cluster.credentials());
-    let client = client.timeout(DEADLINE).build().unwrap();
+    let client = cluster.patient_client();
     client.put(("k", vec![1; 30 << 20])).await.unwrap();
     assert_eq!(client.get("k").await.unwrap().kv.unwrap().value.len(), 30 << 20);
 }
