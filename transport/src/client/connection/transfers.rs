@@ -1,4 +1,4 @@
-//! Tells the time that a large frame spends on the link from the time that a node takes to respond.
+//! Distinguishes the time that a large frame spends on the link from the time that a node takes to respond.
 //!
 //! quinn does not report how far a stream has arrived, but the bytes that arrive on a connection can be
 //! counted in each direction. A transfer is therefore described by the count at which it will end. It
