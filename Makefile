@@ -91,7 +91,7 @@ lint: toolchain ## Check formatting, lints, rustdoc, dependencies, scripts and w
 	cargo fmt --all --check
 	shellcheck .ci/run scripts/{chart,check-macos,check-packages,check-programs,demo-tour,fuzz,image,licenses,optimize,package,setup} \
 		scripts/{test,test-conformance,test-judge,test-robustness} testbed/world/guest/{init,install}
-	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache --config 'src = []' scripts/bench-faults scripts/check-api scripts/manual docs/examples raftkv/tests/deployment/containers raftkv/tests/ecosystem
+	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache --target-version py315 --config 'src = []' scripts/bench-faults scripts/check-api scripts/manual docs/examples raftkv/tests/deployment/containers raftkv/tests/ecosystem
 	$(TOOLS)/python-lints/bin/mypy --strict --scripts-are-modules --cache-dir /dev/null --python-executable $(TOOLS)/python-library/bin/python \
 		scripts/bench-faults scripts/check-api scripts/manual docs/examples
 	$(TOOLS)/actionlint/bin/actionlint .github/workflows/*.yml

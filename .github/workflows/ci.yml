@@ -21,7 +21,7 @@ jobs:
     container:
       # The oldest supported Rust and Debian. Some tests mount file systems and trace processes, and
       # the tests of process supervision need an init process that reaps orphans.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
@@ -36,12 +36,21 @@ jobs:
         with:
           go-version: stable
           cache: false
-      - name: Install Node.js, which runs an example of the manual
+      - uses: actions/setup-python@v5
+        with:
+          python-version-file: .python-version
+      - name: Install Node.js, which tests the dashboard and runs an example of the manual
         uses: actions/setup-node@v4
         with:
-          node-version: 20
-      - name: Install Java and Maven, which run an example of the manual
-        run: apt-get update && apt-get install --yes --no-install-recommends default-jdk-headless maven
+          node-version: 26
+      - name: Install Java, which runs an example of the manual
+        uses: actions/setup-java@v4
+        with:
+          distribution: temurin
+          java-version: 25
+      - uses: stCarolas/setup-maven@v5
+        with:
+          maven-version: 3.10.3
       - name: Install micromamba, which provides SeaweedFS, cargo-deny and actionlint
         uses: mamba-org/setup-micromamba@v2
         with:
@@ -65,7 +74,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - run: rustup toolchain install 1.100 --profile minimal && rustup default 1.100
       - name: Build and start the CLI, which includes the client library
         run: cargo run --locked --package raftkv-cli -- --version
 
@@ -80,6 +89,9 @@ jobs:
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - uses: actions/setup-python@v5
+        with:
+          python-version-file: .python-version
       - run: make book
       - uses: actions/upload-artifact@v4
         with:

@@ -33,7 +33,7 @@ jobs:
     timeout-minutes: 240
     container:
       # ci.yml has the reasons for the image and the options.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
@@ -48,6 +48,9 @@ jobs:
         with:
           go-version: stable
           cache: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version-file: .python-version
       - name: Install micromamba, which provides the programs of `make test-ecosystem`
         uses: mamba-org/setup-micromamba@v2
         with:

@@ -1,5 +1,6 @@
-# On a tag, runs the checks, pushes the image and the Helm chart to the repository's container registry,
-# and creates a draft release with the packages. The crates are published by hand.
+# On a tag, runs the checks, and starts every artifact on both architectures. It then pushes the image and the
+# Helm chart to the repository's container registry, and creates a draft release with the packages. The crates
+# are published by hand.
 name: Release
 
 on:
@@ -13,6 +14,9 @@ jobs:
   version:
     runs-on: ubuntu-24.04
     timeout-minutes: 5
+    outputs:
+      image: ${{ steps.names.outputs.image }}
+      version: ${{ steps.names.outputs.version }}
     steps:
       - uses: actions/checkout@v4
         with:
@@ -24,6 +28,11 @@ jobs:
             echo "The tag is $GITHUB_REF_NAME, but Cargo.toml has version $version." >&2
             exit 1
           fi
+      - name: Name the image, in the lower case that registries require
+        id: names
+        run: |
+          echo "image=ghcr.io/${GITHUB_REPOSITORY,,}" >>"$GITHUB_OUTPUT"
+          echo "version=${GITHUB_REF_NAME#v}" >>"$GITHUB_OUTPUT"
 
   advisories:
     uses: ./.github/workflows/advisories.yml
@@ -40,7 +49,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
     # Programs that are built on the oldest supported Debian also run on newer systems.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v4
         with:
@@ -52,14 +61,10 @@ jobs:
         with:
           go-version: stable
           cache: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version-file: .python-version
       - run: make tarball OPTIMIZED=1
-      - name: Start the programs of the package and of the tarball
-        run: |
-          mkdir /tmp/deb /tmp/tarball
-          dpkg-deb --extract dist/*.deb /tmp/deb
-          tar -xf dist/*.tar.gz -C /tmp/tarball
-          scripts/check-programs /tmp/deb/usr/bin
-          scripts/check-programs "$(dirname "$(find /tmp/tarball -type f -name raftkv-cli -executable)")"
       - uses: actions/upload-artifact@v4
         with:
           name: packages-${{ matrix.runner }}
@@ -79,7 +84,7 @@ jobs:
     timeout-minutes: 120
     # The image gets the libraries of the system that builds it.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged
     env:
       # Podman cannot use overlayfs on top of the container's own overlayfs.
@@ -96,22 +101,46 @@ jobs:
           path: dist/raftkv-image.tar
           if-no-files-found: error
 
+  chart:
+    needs: version
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    env:
+      IMAGE: ${{ needs.version.outputs.image }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Install micromamba, which provides Helm
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: make chart IMAGE="$IMAGE"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: chart
+          path: dist/*.tgz
+          if-no-files-found: error
+
   start:
-    needs: [package, image]
+    needs: [version, package, image, chart]
     strategy:
       matrix:
         include:
           - { architecture: amd64, runner: ubuntu-24.04 }
           - { architecture: arm64, runner: ubuntu-24.04-arm }
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 15
+    timeout-minutes: 25
+    env:
+      IMAGE: ${{ needs.version.outputs.image }}
+      VERSION: ${{ needs.version.outputs.version }}
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
       - uses: actions/download-artifact@v4
         with:
-          pattern: "{image-${{ matrix.architecture }},packages-${{ matrix.runner }}}"
+          pattern: "{chart,image-${{ matrix.architecture }},packages-${{ matrix.runner }}}"
           merge-multiple: true
           path: dist
       - name: Start the image
@@ -126,37 +155,59 @@ jobs:
           tar -xf dist/*.tar.gz -C tarball
           docker run --rm --volume "$PWD:/work" --workdir /work rockylinux:9 \
             scripts/check-programs "$(dirname "$(find tarball -type f -name raftkv-cli -executable)")"
+      - name: Install the Debian package, and start its systemd unit
+        run: |
+          sudo apt-get install --yes ./dist/raftkv_*.deb
+          raftkv init --bootstrap unanimous --dir out --node n1=127.0.0.1
+          sudo install -m 0640 -g raftkv out/n1/*.crt out/n1/*.key out/n1/raftkv.toml /etc/raftkv/
+          sudo install -o raftkv -g raftkv -m 0600 out/n1/data/FIRST_START /var/lib/raftkv/
+          sudo systemctl start raftkv
+          # shellcheck source=/dev/null
+          . out/admin/env
+          raftkv-cli put greeting hello
+          test "$(raftkv-cli get greeting)" = hello
+          sudo systemctl stop raftkv
+      - uses: azure/setup-helm@v4
+      - uses: helm/kind-action@v1
+        with:
+          cluster_name: kind
+      - name: Load the image into Kubernetes, under the name that it will be published with
+        run: |
+          docker tag localhost/raftkv:latest "$IMAGE:$VERSION"
+          kind load docker-image "$IMAGE:$VERSION"
+      - name: Install the Helm chart
+        run: |
+          helm install kv "dist/raftkv-$VERSION.tgz" --set image.pullPolicy=Never --wait
+          for file in ca.crt tls.crt tls.key; do
+            kubectl get secret kv-client -o go-template="{{ index .data \"$file\" | base64decode }}" >"$file"
+          done
+          kubectl port-forward service/kv 7420 &
+          cli() { raftkv-cli --endpoints 127.0.0.1:7420 --ca ca.crt --cert tls.crt --key tls.key --timeout 60s "$@"; }
+          cli put greeting hello
+          test "$(cli get greeting)" = hello
+          kill $!
 
   publish:
-    needs: [advisories, ci, start]
+    needs: [version, advisories, ci, start]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
+    env:
+      IMAGE: ${{ needs.version.outputs.image }}
+      VERSION: ${{ needs.version.outputs.version }}
     permissions:
       contents: write
       packages: write
     steps:
-      - uses: actions/checkout@v4
-        with:
-          persist-credentials: false
-      - name: Install micromamba, which provides Helm
-        uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
+      - uses: azure/setup-helm@v4
       - uses: actions/download-artifact@v4
         with:
-          pattern: packages-*
+          pattern: "{chart,packages-*}"
           merge-multiple: true
           path: dist
       - uses: actions/download-artifact@v4
         with:
           pattern: image-*
           path: dist
-      - name: Name the image, in the lower case that registries require
-        run: |
-          echo "IMAGE=ghcr.io/${GITHUB_REPOSITORY,,}" >>"$GITHUB_ENV"
-          echo "VERSION=${GITHUB_REF_NAME#v}" >>"$GITHUB_ENV"
-          echo "$HOME/.cache/raftkv/tools/helm/bin" >>"$GITHUB_PATH"
-      - run: make chart IMAGE="$IMAGE"
       - name: Log in to the registry
         env:
           TOKEN: ${{ github.token }}
