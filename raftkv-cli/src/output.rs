@@ -175,14 +175,36 @@ pub(crate) fn fit_to_stderr(message: &str) -> String {
     fitted(message, width.filter(|width| *width > 0).unwrap_or(usize::MAX))
 }
 
-/// Leaves advice alone if it may contain a command to copy.
+/// Breaks the first line of a message and its advice. Other lines may quote input, and stay as they are.
 fn fitted(message: &str, width: usize) -> String {
-    let fit = |(number, line): (usize, &str)| match line.strip_prefix("  try: ") {
-        _ if number == 0 => wrapped(line, width, 0, "  "),
-        Some(advice) if !PROGRAMS.iter().any(|program| advice.contains(program)) => wrapped(line, width, 0, "  "),
-        Some(_) | None => line.to_owned(),
+    let fit = |(number, line): (usize, &str)| match number {
+        0 => wrapped(line, width, 0, "  "),
+        _ if line.starts_with("  try: ") => wrapped_advice(line, width),
+        _ => line.to_owned(),
     };
     message.split('\n').enumerate().map(fit).collect::<Vec<_>>().join("\n")
+}
+
+/// Breaks a line of advice between its clauses. A clause that is too long is also broken between words,
+/// unless it contains a command, which the user may want to copy.
+pub(crate) fn wrapped_advice(line: &str, width: usize) -> String {
+    const INDENT: &str = "       ";
+    // A comma in a quoted argument does not end a clause.
+    let unquoted = [" '", " $'"].iter().filter_map(|quote| line.find(quote)).min().map_or(line, |at| &line[..at]);
+    let ends = unquoted.match_indices(' ').map(|(at, _)| at).filter(|at| line[..*at].ends_with([',', ';']));
+    let (mut text, mut start) = (String::new(), 0);
+    for end in ends.chain([line.len()]) {
+        let mut clause = &line[start..end];
+        let mut used = columns_of(text.rsplit('\n').next().unwrap_or_default());
+        if start > 0 && used + columns_of(clause) > width {
+            text.extend(["\n", INDENT]);
+            (clause, used) = (clause.trim_start(), INDENT.len());
+        }
+        let has_command = PROGRAMS.iter().any(|program| clause.contains(program));
+        text += &wrapped(clause, if has_command { usize::MAX } else { width }, used, INDENT);
+        start = end;
+    }
+    text
 }
 
 /// Returns a table without border lines, which people can read and tools such as `cut` can split.
@@ -341,8 +363,22 @@ mod tests {
     fn a_message_breaks_between_words_except_in_a_command() {
         assert_eq!(fitted("error: one two /a/long/path end", 14), "error: one two\n  /a/long/path\n  end");
         assert_eq!(fitted("error:  as it is", usize::MAX), "error:  as it is");
-        assert_eq!(fitted("error: a\n  try: one two three", 14), "error: a\n  try: one two\n  three");
+        assert_eq!(fitted("error: a\n  try: one two three", 14), "error: a\n  try: one two\n       three");
         assert_eq!(fitted("error: a\n  try: raftkv-cli put a b", 14), "error: a\n  try: raftkv-cli put a b");
+    }
+
+    #[test]
+    fn advice_with_a_command_breaks_between_its_clauses() {
+        let advice = "  try: raftkv-cli status, to see which nodes respond; --timeout 30s, to wait longer";
+        assert_eq!(fitted(&format!("a\n{advice}"), usize::MAX), format!("a\n{advice}"));
+        assert_eq!(
+            fitted(&format!("a\n{advice}"), 80),
+            "a\n  try: raftkv-cli status, to see which nodes respond; --timeout 30s,\n       to wait longer"
+        );
+        for command in ["raftkv-cli get 'one, two; three'", "raftkv-cli get $'one, two\\n'"] {
+            let advice = format!("a\n  try: wait; {command}");
+            assert_eq!(fitted(&advice, 20), format!("a\n  try: wait;\n       {command}"));
+        }
     }
 
     #[test]

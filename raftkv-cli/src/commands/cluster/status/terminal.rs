@@ -2,7 +2,7 @@
 
 use super::certificates::Expiry;
 use super::{nodes, verdict};
-use crate::output::{Output, columns_of, escaped};
+use crate::output::{Output, escaped, wrapped_advice};
 use clap::builder::styling::{AnsiColor, Style};
 use client::MemberStatus;
 use client::internal::formats::wrapped;
@@ -117,15 +117,14 @@ impl Screen {
         if self.has_color { color.on_default().bold() } else { Style::new() }
     }
 
-    /// Escapes a message and breaks it between words. Its lines after the first are advice, which is broken
-    /// only between its clauses, so that a command can be copied. The caller has already written as many
-    /// columns as `indent` has.
+    /// Escapes a message and breaks it between words. Its lines after the first are advice. The caller has
+    /// already written as many columns as `indent` has.
     fn wrap(self, message: &str, indent: &str) -> String {
-        let message = escaped(message);
-        let (text, advice) = message.split_at(message.find('\n').unwrap_or(message.len()));
         let width = self.width.unwrap_or(usize::MAX);
-        let is_short = advice.lines().all(|line| indent.len() + columns_of(line) <= width);
-        let clauses = advice.replace("; ", ";\n       ").replace(", see \"", ",\n       see \"");
-        wrapped(text, width, indent.len(), indent) + if is_short { advice } else { &clauses }
+        let fit = |(number, line): (usize, &str)| match number {
+            0 => wrapped(line, width, indent.len(), indent),
+            _ => wrapped_advice(line, width),
+        };
+        escaped(message).split('\n').enumerate().map(fit).collect::<Vec<_>>().join("\n")
     }
 }
