@@ -70,10 +70,10 @@ fn is_variable(name: &str) -> bool {
 }
 
 fn needs_quotes(value: &str) -> bool {
-    // zsh replaces `=ls` with the path of that program, also after a colon.
-    !value.chars().all(|it| it.is_alphanumeric() || "_@%+=:,./-?*".contains(it))
-        || value.starts_with('=')
-        || value.contains(":=")
+    // At the start and after a colon, shells expand `~`, and zsh replaces `=ls` with the path of that program.
+    // The dotenv libraries begin a comment at any `#`.
+    !value.chars().all(|it| it.is_alphanumeric() || "_@%+=:,./-?*[]{}^!~".contains(it))
+        || value.split(':').any(|part| part.starts_with(['=', '~']))
 }
 
 fn quoted(value: &str) -> String {

@@ -34,6 +34,10 @@ const PIECES: &[&str] = &[
     "\u{a0}",
     "export ",
     "true",
+    "~",
+    ":",
+    "[a]",
+    "{a,b}",
 ];
 
 fn pair(key: impl Into<Bytes>, value: impl Into<Bytes>) -> KeyValue {
@@ -117,6 +121,13 @@ fn an_env_export_has_quotes_only_where_a_shell_needs_them() {
     let pairs = [pair("PORT", "5432"), pair("URL", "postgres://ann@db:5432/shop"), pair("NONE", "")];
     let (file, warnings) = export(ExportFormat::Env, &pairs).unwrap();
     assert_eq!((&file[..], warnings.len()), ("PORT=5432\nURL=postgres://ann@db:5432/shop\nNONE=\n", 0));
+    let written = |value| export(ExportFormat::Env, &[pair("A", value)]).unwrap().0;
+    for value in ["[::1]:5432", "^a", "hi!", "a~b"] {
+        assert_eq!(written(value), format!("A={value}\n"));
+    }
+    for value in ["~/a", "a:~/b", "=ls", "a#b"] {
+        assert_eq!(written(value), format!("A='{value}'\n"));
+    }
 }
 
 #[test]
