@@ -238,7 +238,6 @@ fn readers_never_see_half_a_revision() {
 /// Two keys exist alternately. A read must report a revision at which the key had the returned
 /// value.
 fn reads_match_their_revision<E: Engine + Send + Sync>(mut machine: raftkv_storage::state::StateMachine<E>) {
-    const ROUNDS: u64 = 3_000;
     let reader = machine.reader();
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -252,7 +251,7 @@ fn reads_match_their_revision<E: Engine + Send + Sync>(mut machine: raftkv_stora
             }
             reads
         });
-        for _ in 0..ROUNDS {
+        for _ in 0..crate::sized(3_000) {
             apply(&mut machine, &[vec![put(b"even", b""), delete(b"odd")], vec![put(b"odd", b""), delete(b"even")]]);
         }
         done.store(true, Ordering::Release);
@@ -278,7 +277,7 @@ fn a_get_returns_a_revision_at_which_its_value_is_correct() {
 fn a_key_with_a_long_history_is_read_as_fast_as_one_with_none() {
     const BATCH: usize = 1_000;
     const BLOCKS: usize = 201;
-    const READS: usize = 500;
+    let reads = crate::sized(500);
     let revisions = crate::sized(1_000_000) as usize;
     let directory = tempfile::tempdir().unwrap();
     let mut machine = rocks(&directory.path().join("db"));
@@ -295,7 +294,7 @@ fn a_key_with_a_long_history_is_read_as_fast_as_one_with_none() {
     assert_eq!(reader.get(b"once", None).unwrap().unwrap().version, 1);
     let time = |key: &[u8]| {
         let begun = Instant::now();
-        for _ in 0..READS {
+        for _ in 0..reads {
             black_box(reader.get(black_box(key), None).unwrap());
         }
         begun.elapsed()
@@ -309,5 +308,5 @@ fn a_key_with_a_long_history_is_read_as_fast_as_one_with_none() {
         times.sort();
         times[BLOCKS / 2]
     });
-    assert!(many * 2 <= once * 3, "{READS} reads: {many:?} with {revisions} revisions, {once:?} with one");
+    assert!(many * 2 <= once * 3, "{reads} reads: {many:?} with {revisions} revisions, {once:?} with one");
 }

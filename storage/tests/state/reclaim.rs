@@ -328,7 +328,6 @@ fn check_rounds(scan: Scan<RocksEngine>) {
 #[test]
 fn scans_pin_their_rows_during_writes_compaction_and_reclaiming() {
     const SCANNERS: u32 = 3;
-    const SCANS: u32 = 8;
     /// How many revisions stay readable.
     const KEPT: u64 = 1000;
     let directory = tempfile::tempdir().unwrap();
@@ -338,7 +337,7 @@ fn scans_pin_their_rows_during_writes_compaction_and_reclaiming() {
     let reader = machine.reader();
     let steps = AtomicU64::new(0);
     let scanner = || {
-        for _ in 0..SCANS {
+        for _ in 0..crate::sized(8) {
             let scan = loop {
                 // Use an old revision, so that the scan needs history from the first key on.
                 let revision = Some(reader.revision() - KEPT / 2);

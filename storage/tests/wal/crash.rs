@@ -204,10 +204,10 @@ fn crash_at_every_operation_of_recycling_recovers() {
     operations.extend([plain(5, 7000), Operation::Reset { ahead: 3 }, plain(3, 3000), plain(4, 2500)]);
     for power in [false, true] {
         for after in 1..160 {
-            for seed in 0..3 {
+            for seed in 0..crate::sized(3) {
                 check(
                     small_config(),
-                    seed,
+                    seed.into(),
                     &operations,
                     vec![Crash { after, power }, Crash { after: u32::MAX, power }],
                 );
