@@ -402,8 +402,8 @@ impl World {
         let index = entries.last().unwrap().index;
         let mut waiters: VecDeque<EntryWaiters> = waiters.into();
         for entry in &entries {
-            if waiters.front().is_some_and(|waiting| waiting.position.index == entry.index) {
-                answer(waiters.pop_front().unwrap(), entry);
+            if let Some(waiting) = waiters.pop_front_if(|waiting| waiting.position.index == entry.index) {
+                answer(waiting, entry);
             }
             if let Some(forwarded) = &forwarded {
                 let outcome = |_| Outcome::Put { revision: entry.index.0, previous: None };

@@ -102,7 +102,7 @@ impl Builder {
 /// Turns a database with pages of [`PAGE_BYTES`] into a snapshot, by correcting and adding its checksums.
 pub(crate) fn seal(database: &[u8]) -> Vec<u8> {
     let mut file = database.to_vec();
-    for meta in file.chunks_exact_mut(PAGE_BYTES).take(2) {
+    for meta in file.as_chunks_mut::<PAGE_BYTES>().0.iter_mut().take(2) {
         let fnv = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
         let checksum = meta[16..72].iter().fold(0xcbf2_9ce4_8422_2325, fnv);
         meta[72..80].copy_from_slice(&checksum.to_le_bytes());

@@ -101,7 +101,7 @@ impl Book {
                 if is_plentiful { Grant::Ordinary } else { self.decide(account, resource, amount, held, has_turn)? };
             Some(held + amount)
         };
-        row.held.fetch_update(SeqCst, SeqCst, add).ok().map(|_| grant)
+        row.held.try_update(SeqCst, SeqCst, add).ok().map(|_| grant)
     }
 
     fn decide(

@@ -231,7 +231,7 @@ impl SteadyWrites {
             tokio::spawn(async move {
                 let mut tick = tokio::time::interval(SteadyWrites::INTERVAL);
                 tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-                for number in 0_u64.. {
+                for number in 0..u64::MAX {
                     tick.tick().await;
                     let begun = Instant::now();
                     client.put((format!("steady/{writer}/{}", number % 64), "value")).await.unwrap();

@@ -192,7 +192,7 @@ impl Load {
         let write = move |number: usize| {
             let client = client.clone();
             tokio::spawn(async move {
-                for turn in 0_u64.. {
+                for turn in 0..u64::MAX {
                     // The value does not compress.
                     let mut value = vec![0; bytes];
                     rand::fill(&mut value[..]);

@@ -165,7 +165,7 @@ async fn a_destroyed_cluster_comes_back_from_a_bucket_as_it_was_at_any_time() {
     for writer in 0..8 {
         let (client, history) = (cluster.client(), history.clone());
         writers.spawn(async move {
-            for number in 0.. {
+            for number in 0..u64::MAX {
                 let (key, sent_ms) = (format!("{writer}/{number}"), now_ms());
                 let position = {
                     let mut history = history.lock();

@@ -110,11 +110,7 @@ impl Safety {
 
 fn chain(before: u64, entry: &Entry, payload: u64) -> u64 {
     let numbers = [before, entry.index.0, entry.term.0, payload];
-    let mut bytes = [0; 32];
-    for (chunk, number) in bytes.chunks_exact_mut(8).zip(numbers) {
-        chunk.copy_from_slice(&number.to_be_bytes());
-    }
-    xxh3_64(&bytes)
+    xxh3_64(numbers.map(u64::to_be_bytes).as_flattened())
 }
 
 fn check_monotonic(node: usize, before: Seen, seen: Seen) {

@@ -321,7 +321,7 @@ pub(super) fn decode_table(body: &[u8], count: u32) -> Result<Vec<TableRow>, Dam
     }
     let mut lines = Vec::with_capacity(count);
     let mut total = table_bytes as u64;
-    for line in body[..table_bytes].chunks_exact(TABLE_ROW_BYTES) {
+    for line in body[..table_bytes].as_chunks::<TABLE_ROW_BYTES>().0 {
         let kind = match u32_at(line, 12) {
             1 => EntryKind::Command,
             2 => EntryKind::Noop,

@@ -25,7 +25,6 @@ use protocol::proto::peer as wire;
 use quinn::{Connection, SendStream};
 use raft::{Body, Entry, LogPosition, Message, NodeId};
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -347,8 +346,8 @@ async fn serve(link: &Outgoing, dialler: Dialler<'_>, dialled: &Dialled, return_
         cause = connection.closed() => cause.to_string(),
         cause = shared.revocations.until_peer_listed(connection) => cause,
         cause = path.lost(connection, tls::Protocol::Peer) => cause,
-        never = probe_when_quiet(connection, path) => match never {},
-        never = link.quality.measure(connection, path.is_tunnel()) => match never {},
+        never = probe_when_quiet(connection, path) => never,
+        never = link.quality.measure(connection, path.is_tunnel()) => never,
         preferred = dial_preferred_path(dialler, address, return_interval), if is_fallback => {
             replacement = Some(preferred);
             "the preferred path works again".to_owned()
@@ -392,8 +391,8 @@ async fn dial_tunnel_if_unusable(link: &Outgoing, dialler: Dialler<'_>, address:
 
 /// Probes an idle connection. A follower sends only in response to its leader, so without probes it
 /// would not notice that the leader's port has closed.
-async fn probe_when_quiet(connection: &Connection, path: &Path) -> Infallible {
-    let Path::Udp(Endpoint { socket, .. }) = path else { return std::future::pending().await };
+async fn probe_when_quiet(connection: &Connection, path: &Path) -> ! {
+    let Path::Udp(Endpoint { socket, .. }) = path else { std::future::pending().await };
     let (mut frames, mut quiet_ticks) = (0, 0_u32);
     loop {
         tokio::time::sleep(PROBE_TICK).await;

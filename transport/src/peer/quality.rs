@@ -7,7 +7,6 @@ use parking_lot::Mutex;
 use protocol::internal::operations::LinkInUse;
 use quinn::{Connection, ConnectionStats};
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
@@ -58,7 +57,7 @@ impl Quality {
     }
 
     /// Samples a new connection until the future is dropped.
-    pub(super) async fn measure(&self, connection: &Connection, is_tcp: bool) -> Infallible {
+    pub(super) async fn measure(&self, connection: &Connection, is_tcp: bool) -> ! {
         self.0.lock().changed_at = Instant::now();
         self.0.lock().latest.is_tcp = is_tcp;
         loop {

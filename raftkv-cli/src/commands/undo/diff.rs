@@ -84,7 +84,7 @@ fn write_text(out: &mut dyn Write, difference: &Difference, parts: Parts) -> io:
         return writeln!(out, "  binary: {} before, {} after", size(&difference.then), size(&difference.now));
     };
     let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(then, now);
-    let has_many_lines = diff.old_slices().len().max(diff.new_slices().len()) > 1;
+    let has_many_lines = diff.old_len().max(diff.new_len()) > 1;
     // Most values lack a final newline, so that is mentioned only where it has changed.
     let shows_newline = !then.is_empty() && !now.is_empty() && then.ends_with('\n') != now.ends_with('\n');
     for hunk in diff.unified_diff().iter_hunks() {

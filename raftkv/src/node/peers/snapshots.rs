@@ -13,7 +13,6 @@ use raft::{FetchSnapshot, LogPosition, NodeId};
 use replica::internal::driver::Input;
 use replica::internal::shared_state::SharedState;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -191,7 +190,7 @@ async fn receive(
     .await??;
     let fetched = tokio::select! {
         fetched = client.fetch_until(fetch.from, address, fetch.at_least, &directory, abandon.notified()) => fetched?,
-        never = report_arrival(&directory, metrics) => match never {},
+        never = report_arrival(&directory, metrics) => never,
     };
     metrics.vitals.receive_snapshot();
     metrics.snapshots_received.inc();
@@ -225,7 +224,7 @@ async fn receive(
 
 /// Tells the health report once the files in `directory` have changed, which sets a slow transfer
 /// apart from one that keeps failing.
-async fn report_arrival(directory: &Path, metrics: &Metrics) -> Infallible {
+async fn report_arrival(directory: &Path, metrics: &Metrics) -> ! {
     let size = async || {
         let directory = directory.to_owned();
         blocking(move || {

@@ -119,7 +119,7 @@ fn log_pin_change(noted: &mut Option<u64>, reader: &StateReader) {
 /// Waits, and returns whether the other end of `stop` was dropped.
 pub(super) fn is_stopped(stop: &Receiver<Infallible>, wait: Duration) -> bool {
     match stop.recv_timeout(wait) {
-        Ok(never) => match never {},
+        Ok(never) => never,
         Err(RecvTimeoutError::Timeout) => false,
         Err(RecvTimeoutError::Disconnected) => true,
     }

@@ -106,7 +106,7 @@ impl Forwarder for OneCall<'_> {
         // disabled.
         let is_guarded = self.executor.node.shared.is_guarded() || matches!(request, Request::AccessChange(_));
         let user = match self.ticket.requester() {
-            Requester::User(user) => Some(user).filter(|_| is_guarded),
+            Requester::User(user) => is_guarded.then_some(user),
             Requester::Unnamed | Requester::Node => None,
         };
         let caller = self

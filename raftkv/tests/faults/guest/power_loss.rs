@@ -18,7 +18,7 @@ type Pairs = BTreeMap<Bytes, (u64, Bytes)>;
 
 /// Writes new keys. Some values are large, so that segments fill and the state is flushed.
 async fn write(client: Client, prefix: String, acknowledged: Arc<Mutex<Pairs>>) {
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         let length = if rand::random_ratio(1, 20) { 60_000 } else { rand::random_range(0..600) };
         let (key, mut value) = (Bytes::from(format!("{prefix}/{number}")), vec![0; length]);
         rand::fill(&mut value[..]);

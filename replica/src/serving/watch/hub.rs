@@ -203,7 +203,7 @@ impl<P> WatchHub<P> {
     /// Takes one of the slots for catching up, if one is free.
     pub(super) fn catch_up_slot(&self) -> Option<CatchUpSlot<'_>> {
         let take = |taken| (taken < self.sizes.catch_up_slots).then_some(taken + 1);
-        self.catching_up.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).ok()?;
+        self.catching_up.try_update(Ordering::Relaxed, Ordering::Relaxed, take).ok()?;
         Some(CatchUpSlot(&self.catching_up))
     }
 

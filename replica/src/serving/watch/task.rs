@@ -374,7 +374,7 @@ impl<H: WatchHost> Watch<H> {
         let mut is_preview = sender.sink.needs_length();
         loop {
             self.permit().map_err(End::Refused)?;
-            let next = Some(part.next).filter(|_| part.is_within_revision());
+            let next = part.is_within_revision().then_some(part.next);
             let batch = self.take_batch(&mut part.changes.into());
             if is_preview {
                 sender.sink.preview(&batch.0, sender.with_previous);

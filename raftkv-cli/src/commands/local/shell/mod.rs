@@ -194,7 +194,7 @@ async fn interactive(arguments: &ShellArguments, globals: &Globals) -> Result<()
             Err(failure) => Err(failure),
         };
         if let Err(failure) = outcome {
-            crate::report(&failure);
+            let _ = crate::report(&failure);
             if failure.code.number() != 0 {
                 // Shows the exit code that a script would get.
                 print_stderr(&format!("exit code {}", failure.code.number()));

@@ -26,7 +26,7 @@ use rows::{Dialect, Row, Rows};
 use std::collections::BTreeSet;
 use std::io::BufRead;
 
-const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
+const DELIMITERS: [u8; 4] = *b",;\t|";
 
 /// The names of the columns with the keys and the values, if they are not `key` and `value`.
 #[derive(Debug, Default, Clone)]

@@ -41,7 +41,6 @@ use futures_util::future::abortable;
 use futures_util::stream::{Stream, StreamExt};
 use responder::{NO_WATCH, Responder, RunningWatch, reason};
 use sink::Sink;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, Notify};
@@ -80,8 +79,8 @@ impl EtcdApi {
                 () = outbox.closed() => {}
                 end = ended => outbox.end(end),
                 Err(end) = stream.receive(requests) => outbox.end(end),
-                never = running_watches => match never {},
-                never = stream.report_progress() => match never {},
+                never = running_watches => never,
+                never = stream.report_progress() => never,
             }
         });
         respond(response::encoded(responses))
@@ -118,7 +117,7 @@ impl WatchStream {
     }
 
     /// Responds to each progress request once all watches have reached its revision.
-    async fn report_progress(&self) -> Infallible {
+    async fn report_progress(&self) -> ! {
         loop {
             self.progress_requested.notified().await;
             while !self.responder.lock().await.try_report_progress().await {

@@ -398,8 +398,8 @@ async fn serve_http(
         biased;
         reason = revoked => tracing::debug!(reason, "a connection to the HTTPS port was closed"),
         () = sleep(EXCESS_TIME_MAX), if is_excess => {}
-        never = reading_ahead => match never {},
-        never = running_streams => match never {},
+        never = reading_ahead => never,
+        never = running_streams => never,
         ended = serving => {
             if let Err(error) = ended {
                 tracing::debug!(error, "a connection to the HTTPS port ended with an error");

@@ -333,7 +333,8 @@ fn a_later_chain_with_lower_revisions_is_a_setback() {
 
 #[test]
 fn changes_without_a_full_backup_are_a_loss_unless_a_crash_explains_them() {
-    for (changes, is_loss) in [(vec![1..=1], false), (vec![1..=1, 2..=2], true)] {
+    for (count, is_loss) in [(1, false), (2, true)] {
+        let changes = (1..=count).map(|revision| revision..=revision).collect();
         let files = Stored { name: name(START_MS + 3_600_000, 2), has_full: false, has_head: false, changes };
         let stray = Backup { files, head: None, lineage: None, damage: None };
         let catalog = Catalog::of(vec![chain(0, 1..=2, Lineage::default()), stray]);
