@@ -76,6 +76,8 @@ impl RocksDb {
         let level = if variable("OPT_LEVEL")? == "0" { 0 } else { 2 };
         settings.cpp(true).std("c++20").opt_level(level).debug(false).warnings(false).cargo_metadata(false);
         settings.flag("-w").flag("-include").flag("cstdint");
+        // GCC 15 and later would add checks to the C++ library in unoptimized builds only.
+        settings.define("_GLIBCXX_NO_ASSERTIONS", "1");
         for definition in DEFINITIONS {
             settings.define(definition, "1");
         }
