@@ -272,6 +272,9 @@ fn random_commands_cover_every_outcome() {
     let config = Config { rng_seed: RngSeed::Fixed(2), failure_persistence: None, ..Config::default() };
     let mut runner = TestRunner::new(config);
     let mut met: BTreeMap<String, usize> = BTreeMap::new();
+    let all = "AnswerForgotten AnswersFull Compacted ConditionFailed Deleted Expired FormatRaised KeyUnknown LeaseExists \
+               LeaseFull LeaseGranted LeaseKeptAlive LeaseRevoked LeaseUnknown LeasesFull LimitExceeded Put \
+               RevisionCompacted RevisionFuture SessionClosed SessionOpened SessionUnknown SessionsFull Transaction";
     for _ in 0..CASES {
         let case = cases().new_tree(&mut runner).unwrap().current();
         for outcome in expected_of(&case.entries(), &mut Model::new(Thresholds::default())).into_iter().flatten() {
@@ -279,13 +282,11 @@ fn random_commands_cover_every_outcome() {
             let name = name.split([' ', '{']).next().unwrap();
             *met.entry(name.to_owned()).or_default() += 1;
         }
+        if all.split_whitespace().all(|name| met.get(name).is_some_and(|count| *count >= 20)) {
+            return;
+        }
     }
-    let all = "AnswerForgotten AnswersFull Compacted ConditionFailed Deleted Expired FormatRaised KeyUnknown LeaseExists \
-               LeaseFull LeaseGranted LeaseKeptAlive LeaseRevoked LeaseUnknown LeasesFull LimitExceeded Put \
-               RevisionCompacted RevisionFuture SessionClosed SessionOpened SessionUnknown SessionsFull Transaction";
-    for name in all.split_whitespace() {
-        assert!(met.get(name).is_some_and(|count| *count >= 20), "{name} is met too rarely: {met:?}");
-    }
+    panic!("an outcome is met too rarely: {met:?}");
 }
 
 #[test]

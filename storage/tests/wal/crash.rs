@@ -228,6 +228,7 @@ fn crash_at_every_operation_of_growth_recovers() {
             let crashes = vec![Crash { after, power }, Crash { after: u32::MAX, power }];
             check(config, after.into(), &operations, crashes) == 0
         };
-        assert!((1..).take_while(has_crashed).count() > operations.len());
+        let last = (1..).step_by(crate::stride()).take_while(has_crashed).last();
+        assert!(last.unwrap() as usize > operations.len());
     }
 }

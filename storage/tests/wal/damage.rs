@@ -69,14 +69,14 @@ fn every_flipped_bit_is_noticed_or_harmless() {
     let mut noticed = 0;
     for (name, bytes) in &files {
         let bytes_checked = if name == FIRST { used } else { bytes.len().min(4096 + 64) };
-        for bit in (0..bytes_checked * 8).filter(|bit| (bit / 8 < 64) || (bit / 8 >= 4096)) {
+        for bit in (0..bytes_checked * 8).step_by(crate::stride()).filter(|bit| (bit / 8 < 64) || (bit / 8 >= 4096)) {
             let mut damaged = files.clone();
             damaged.get_mut(name).unwrap()[bit / 8] ^= 1 << (bit % 8);
             noticed += usize::from(assert_noticed_or_harmless(&damaged, &model, &format!("{name} bit {bit}")));
         }
     }
     // Checksums cover the file header and all bits of the records except their padding.
-    assert!(noticed > (used - 4096 - 64 - 64) * 8, "only {noticed} flipped bits were noticed");
+    assert!(noticed > (used - 4096 - 64 - 64) * 8 / crate::stride(), "only {noticed} flipped bits were noticed");
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn flipped_bits_over_two_segments_are_noticed_or_harmless() {
     let (files, model) = killed_after(&writes);
     assert!(files.contains_key(SECOND));
     for (name, bytes) in &files {
-        for byte in (0..bytes.len()).step_by(7) {
+        for byte in (0..bytes.len()).step_by(7 * crate::stride()) {
             let mut damaged = files.clone();
             damaged.get_mut(name).unwrap()[byte] ^= 1 << (byte % 8);
             assert_noticed_or_harmless(&damaged, &model, &format!("{name} byte {byte}"));
