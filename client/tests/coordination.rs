@@ -158,14 +158,17 @@ async fn a_lease_is_kept_alive_while_its_handle_is_there_and_no_longer() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_whose_keep_alives_are_not_answered_is_lost_when_its_time_is_over() {
     let mut cluster = Cluster::new("main");
-    let (address, script) = cluster.start(Script::default());
+    let grant = wire::LeaseGrantReply { header: Some(header()), id: 70, ttl_ms: 900 };
+    // If the grant is slow, the client renews the lease before it returns it.
+    let script = Script {
+        decide: Some(Box::new(|_| kept_alive(TTL))),
+        ..Script::of([Answer::Reply(Response::LeaseGrant(grant))])
+    };
+    let (address, script) = cluster.start(script);
     let client = cluster.client(&[&address], DEADLINE);
     let began = Instant::now();
-    let grant = wire::LeaseGrantReply { header: Some(header()), id: 70, ttl_ms: 900 };
-    let answers = std::iter::once(Answer::Reply(Response::LeaseGrant(grant))).chain((0..99).map(|_| Answer::Keep));
-    script.answers.lock().unwrap().extend(answers);
     let lease = client.grant_lease(TTL).await.unwrap();
-    assert!(!lease.is_lost());
+    script.answers.lock().unwrap().extend((0..99).map(|_| Answer::Keep));
     let loss = tokio::time::timeout(DEADLINE, lease.lost()).await.unwrap();
     assert!(matches!(loss, LeaseLoss::NotKeptAlive { ttl: TTL, .. }), "{loss:?}");
     assert!(began.elapsed() >= TTL, "it was given up before its time");

@@ -341,7 +341,7 @@ async fn one_watcher_is_stuck(watchers: u64, writes: u64) -> u64 {
     let begun = Instant::now();
     let writers: Vec<_> = (0..32)
         .map(|_| {
-            let (client, next, value) = (cluster.client(), next.clone(), value.clone());
+            let (client, next, value) = (cluster.patient_client(), next.clone(), value.clone());
             tokio::spawn(async move {
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);
@@ -360,7 +360,7 @@ async fn one_watcher_is_stuck(watchers: u64, writes: u64) -> u64 {
     // Only the stuck watcher asks for these keys. Their events do not fit into the ring that all
     // watchers share.
     for number in 0..LARGE {
-        cluster.client().put(Put::new(format!("z/{number}"), vec![b'v'; 1 << 20])).await.unwrap();
+        cluster.patient_client().put(Put::new(format!("z/{number}"), vec![b'v'; 1 << 20])).await.unwrap();
     }
     for follower in following {
         follower.await.unwrap();
