@@ -16,16 +16,13 @@ import (
 	"raftkv/testbed/nodes"
 )
 
-// NewTestConfig returns etcd's settings. The tests change only the setting below.
-func NewTestConfig(testing.TB) *embed.Config {
-	return &embed.Config{WatchProgressNotifyInterval: 10 * time.Minute}
-}
-
-// RunEtcd starts a node for one test, and returns its client.
-func RunEtcd(t testing.TB, settings *embed.Config) *kubernetes.Client {
+// RunEtcd starts a node for one test, and returns its client. Of the settings that the tests change,
+// only the progress interval applies to raftkv.
+func RunEtcd(t testing.TB, changes ...func(*embed.Config)) *kubernetes.Client {
 	t.Helper()
-	if settings == nil {
-		settings = NewTestConfig(t)
+	settings := &embed.Config{WatchProgressNotifyInterval: 10 * time.Minute}
+	for _, change := range changes {
+		change(settings)
 	}
 	interval := settings.WatchProgressNotifyInterval.Milliseconds()
 	cluster := nodes.Start(t, 1, fmt.Sprintf("etcd_progress_interval_ms = %d", interval))
