@@ -57,6 +57,7 @@ pub const SOMETIMES: &[&str] = &[
     "sickness: lossy links",
     "sickness: one broken link",
     "sickness: a broken link after a slow leader",
+    "sickness: a link of each leader broke",
     "sickness: two damaged states",
     "sickness: two damaged states stopped applying",
     "sickness: slow reads",

@@ -33,6 +33,8 @@ enum Kind {
     BrokenLink,
     /// The victim has a slow flush until it has a successor. Then a link of the successor breaks.
     SlowThenBroken,
+    /// The broken link is always the one between the partner and the current leader.
+    BreakFollowsLeader,
     /// The victim and the partner have damaged states.
     Rot,
     /// Their damage also keeps both from applying entries.
@@ -43,7 +45,7 @@ enum Kind {
     AllLinksNarrow,
 }
 
-const KINDS: [(Kind, &str); 11] = [
+const KINDS: [(Kind, &str); 12] = [
     (Kind::StalledApply, "sickness: a leader stopped applying"),
     (Kind::SlowFlush, "sickness: a slow flush"),
     (Kind::SlowReads, "sickness: slow reads"),
@@ -51,6 +53,7 @@ const KINDS: [(Kind, &str); 11] = [
     (Kind::LossyLinks, "sickness: lossy links"),
     (Kind::BrokenLink, "sickness: one broken link"),
     (Kind::SlowThenBroken, "sickness: a broken link after a slow leader"),
+    (Kind::BreakFollowsLeader, "sickness: a link of each leader broke"),
     (Kind::Rot, "sickness: two damaged states"),
     (Kind::RotInApply, "sickness: two damaged states stopped applying"),
     (Kind::AllStalled, "sickness: all nodes stopped applying"),
@@ -63,6 +66,7 @@ pub(crate) struct Episode {
     began: Time,
     term: Term,
     victim: usize,
+    victim_since: Time,
     partner: usize,
     rotten: Vec<usize>,
     /// The node whose scrub a repair waits for, and when that scrub began.
@@ -95,9 +99,11 @@ impl World {
             return self.episode.is_none();
         };
         self.break_link_of_successor(&mut episode);
+        self.move_break_to_leader(&mut episode);
         self.keep_writing(&mut episode);
         self.check_episode(&episode);
-        let is_over = now >= episode.began + DURATION && episode.rotten.is_empty();
+        let duration = if episode.kind == Kind::BreakFollowsLeader { 2 * DURATION } else { DURATION };
+        let is_over = now >= episode.began + duration && episode.rotten.is_empty();
         self.episode = Some(episode);
         is_over
     }
@@ -119,7 +125,7 @@ impl World {
             Kind::AllStalled => {
                 self.nodes.iter_mut().for_each(|node| node.state_stalled_until = now + RECOVERY_MAX * 4 / 5)
             }
-            Kind::BrokenLink => self.network.cut(&[(victim, partner), (partner, victim)]),
+            Kind::BrokenLink | Kind::BreakFollowsLeader => self.network.cut(&both_ways(victim, partner)),
             Kind::SlowThenBroken
             | Kind::SlowFlush
             | Kind::SlowReads
@@ -134,6 +140,7 @@ impl World {
             began: now,
             term: self.term_of_leader().expect("there is a leader"),
             victim,
+            victim_since: now,
             partner,
             rotten,
             scrub: None,
@@ -153,7 +160,19 @@ impl World {
         episode.kind = Kind::BrokenLink;
         episode.began = now;
         episode.term = self.term_of_leader().expect("there is a leader");
-        self.network.cut(&[(successor, episode.partner), (episode.partner, successor)]);
+        self.network.cut(&both_ways(successor, episode.partner));
+    }
+
+    fn move_break_to_leader(&mut self, episode: &mut Episode) {
+        let is_new = |leader: &usize| episode.kind == Kind::BreakFollowsLeader && *leader != episode.victim;
+        let Some(leader) = self.leader().filter(is_new) else { return };
+        self.network.restore(&both_ways(episode.victim, episode.partner));
+        if leader == episode.partner {
+            episode.partner = episode.victim;
+        }
+        episode.victim = leader;
+        episode.victim_since = self.schedule.now();
+        self.network.cut(&both_ways(leader, episode.partner));
     }
 
     /// The clients have finished, so the operator writes. A change of a setting is acknowledged once it is applied.
@@ -181,9 +200,11 @@ impl World {
         assert!(now.since(episode.written_at) <= RECOVERY_MAX, "{kind:?}: no write since {}", episode.written_at);
         assert!(now.since(began) <= 5 * DURATION, "{kind:?}: {:?} are still not repaired", episode.rotten);
 
+        let voters = self.checks.membership().voters().len() as u64;
         let elections_max = match kind {
             Kind::AllStalled => 0,
-            Kind::AllLinksNarrow => self.checks.membership().voters().len() as u64,
+            Kind::AllLinksNarrow => voters,
+            Kind::BreakFollowsLeader => 3 * voters,
             Kind::StalledApply
             | Kind::SlowFlush
             | Kind::ReadErrors
@@ -197,6 +218,13 @@ impl World {
         let by_priority = if self.checks.model().settings.priorities.is_empty() { 0 } else { 2 };
         let elections = self.term_of_leader().map_or(0, |term| term.0 - episode.term.0);
         assert!(elections <= elections_max + by_priority, "{kind:?}: leadership flaps: {elections} elections by {now}");
+        if kind == Kind::BreakFollowsLeader {
+            // Until the third leader has handed over, some voter has not used its second chance. Later waits
+            // grow with the time for which leadership has kept moving.
+            let since = episode.victim_since;
+            let stranded_max = if elections <= 2 { RECOVERY_MAX } else { RECOVERY_MAX + 2 * since.since(began) };
+            assert!(now.since(since) <= stranded_max, "{kind:?}: node {} is stranded since {since}", partner + 1);
+        }
 
         let is_due = now.since(began) > RECOVERY_MAX;
         for (index, node) in self.nodes.iter().enumerate() {
@@ -285,4 +313,8 @@ impl World {
         self.nodes[node].disks.wipe();
         self.nodes[node].damage.lost = true;
     }
+}
+
+fn both_ways(one: usize, other: usize) -> [(usize, usize); 2] {
+    [(one, other), (other, one)]
 }

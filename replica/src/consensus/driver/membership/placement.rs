@@ -6,7 +6,8 @@
 //!
 //! The load of leading can itself cause a bad grade, for example if all links are narrow. A former leader
 //! therefore keeps its bad grade until a successor has shown that it does better. If the successor reaches fewer
-//! members, the former leader gets one more chance at once, because the clients of those members are stranded.
+//! members than the former leader does now, the clients of those members are stranded, so the former leader gets another
+//! chance. The first chance comes at once, and each *relapse* at least doubles the wait for the next one.
 //!
 //! A voter that keeps losing leadership, or fails to take over, would make leadership flap. Every
 //! node counts these *setbacks*, and from the second setback on, each one doubles the time for which
@@ -67,8 +68,14 @@ struct FormerLeader {
     grade: Grade,
     since: Instant,
     surpassed: Streak,
-    /// Whether it has lost leadership again before its grade was forgotten.
-    has_relapsed: bool,
+    /// How often it has lost leadership again before its grade was forgotten.
+    relapses: u32,
+}
+
+impl FormerLeader {
+    fn is_due_another_chance(&self, now: Instant) -> bool {
+        now.since(self.since) >= PROBATION * ((1 << self.relapses.min(DOUBLINGS_MAX)) - 1)
+    }
 }
 
 impl Placement {
@@ -84,9 +91,9 @@ impl Placement {
             self.former_leaders.entry(new).and_modify(|former| former.surpassed = Streak::default());
             // Leading causes no damage, and a stalled leader must always find a successor.
             if let Some(grade) = self.bad_grade.take().filter(|grade| grade.condition <= Condition::Slow) {
-                let has_relapsed = self.former_leaders.contains_key(&old);
+                let relapses = self.former_leaders.get(&old).map_or(0, |former| former.relapses.saturating_add(1));
                 self.former_leaders
-                    .insert(old, FormerLeader { grade, since: now, surpassed: Streak::default(), has_relapsed });
+                    .insert(old, FormerLeader { grade, since: now, surpassed: Streak::default(), relapses });
             }
         }
     }
@@ -157,7 +164,7 @@ impl<H: Host> Driver<H> {
     fn expected_grade(&self, now: Instant, voter: NodeId) -> Option<Grade> {
         let grade = self.grade_of(now, voter)?;
         let is_remembered = |former: &&FormerLeader| {
-            former.has_relapsed || self.own_grade(now).unreached <= grade.unreached.max(former.grade.unreached)
+            !former.is_due_another_chance(now) || self.own_grade(now).unreached <= grade.unreached
         };
         Some(
             self.placement
