@@ -11,6 +11,7 @@ mod freshness;
 mod gate;
 mod lost_logs;
 mod membership;
+mod placement;
 mod promises;
 mod settings;
 mod space;

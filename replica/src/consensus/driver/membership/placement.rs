@@ -68,13 +68,13 @@ struct FormerLeader {
     grade: Grade,
     since: Instant,
     surpassed: Streak,
-    /// How often it has lost leadership again before its grade was forgotten.
+    /// How many further chances it has missed before its grade was forgotten.
     relapses: u32,
 }
 
 impl FormerLeader {
     fn is_due_another_chance(&self, now: Instant) -> bool {
-        now.since(self.since) >= PROBATION * ((1 << self.relapses.min(DOUBLINGS_MAX)) - 1)
+        now.since(self.since) >= PROBATION * ((1 << self.relapses) - 1)
     }
 }
 
@@ -91,7 +91,9 @@ impl Placement {
             self.former_leaders.entry(new).and_modify(|former| former.surpassed = Streak::default());
             // Leading causes no damage, and a stalled leader must always find a successor.
             if let Some(grade) = self.bad_grade.take().filter(|grade| grade.condition <= Condition::Slow) {
-                let relapses = self.former_leaders.get(&old).map_or(0, |former| former.relapses.saturating_add(1));
+                // An operator or a priority may have put the voter back before its next chance was due.
+                let count = |former: &FormerLeader| former.relapses + u32::from(former.is_due_another_chance(now));
+                let relapses = self.former_leaders.get(&old).map_or(0, count).min(DOUBLINGS_MAX);
                 self.former_leaders
                     .insert(old, FormerLeader { grade, since: now, surpassed: Streak::default(), relapses });
             }
@@ -154,8 +156,10 @@ impl<H: Host> Driver<H> {
         let Some(grade) = status.leader.and_then(|leader| self.grade_of(now, leader)) else { return };
         let mut grades = status.membership.voters().iter().filter_map(|voter| self.grade_of(now, *voter));
         self.placement.bad_grade = grades.any(|other| other < grade).then_some(grade);
-        self.placement.former_leaders.retain(|_, former| {
-            former.surpassed.observe(now, grade < former.grade);
+        let reaches_more = |voter: &NodeId| self.grade_of(now, *voter).is_some_and(|it| it.unreached < grade.unreached);
+        let reaching_more: Vec<NodeId> = self.placement.former_leaders.keys().copied().filter(reaches_more).collect();
+        self.placement.former_leaders.retain(|voter, former| {
+            former.surpassed.observe(now, grade < former.grade && !reaching_more.contains(voter));
             !former.surpassed.has_lasted(now, PROBATION) && now.since(former.since) < SETBACKS_KEPT_FOR
         });
     }
