@@ -1,6 +1,6 @@
 //! Tests what a new user meets first: `raftkv run --dev`, and the README's commands in bash and zsh.
 
-use crate::common::{Cluster, eventually};
+use crate::common::{Cluster, eventually, tool};
 use raftkv::ports::free_runs_of_three;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
@@ -44,7 +44,7 @@ fn get(port: u16, headers: &str) -> String {
 async fn a_development_node_serves_local_programs_but_no_web_page_and_keeps_data_only_on_request() {
     let (place, port) = (workplace(), free_runs_of_three(1).unwrap()[0]);
     with_node(&place, &format!("--port {port}"), |greeting| {
-        assert!(greeting.contains(&format!("etcdctl --endpoints http://127.0.0.1:{port}")), "{greeting}");
+        assert!(greeting.contains(&format!("ready at http://127.0.0.1:{port}")), "{greeting}");
         place.sh(command_for_the_cli(greeting));
         assert!(get(port, "host: localhost").ends_with("hello"));
         for page in ["host: rebound.example.com", "host: localhost\r\norigin: http://example.com"] {
@@ -58,9 +58,33 @@ async fn a_development_node_serves_local_programs_but_no_web_page_and_keeps_data
     with_node(&place, &format!("--dir kept --port {port}"), |greeting| drop(place.sh(command_for_the_cli(greeting))))
         .await;
     with_node(&place, "--dir kept", |_| assert!(get(port, "host: localhost").ends_with("hello"))).await;
+    // A full disk would not allow the configuration to be written again.
+    let written_at = || fs::metadata(place.path("kept/dev/raftkv.toml")).unwrap().modified().unwrap();
+    let before = written_at();
+    with_node(&place, &format!("--dir kept --port {port}"), |_| assert_eq!(written_at(), before)).await;
     place.says("RAFTKV_API_LISTENERS=https://0.0.0.0:9 raftkv run --dev --dir kept", 2, "serves only this machine");
     place.says("RAFTKV_API_INSECURE_ALLOW_PLAINTEXT=true raftkv run --dev --dir kept", 2, "web pages");
     place.says(&format!("raftkv run --dev --dir out --port {port}"), 2, "out");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl, etcd: make test-all"]
+async fn the_commands_in_the_greeting_work_in_one_terminal_and_in_separate_ones() {
+    let (place, port) = (workplace(), free_runs_of_three(1).unwrap()[0]);
+    let etcdctl = tool("etcd", "etcdctl");
+    let run = |script: &str| {
+        fs::write(place.path("script"), script).unwrap();
+        let path = format!("{}:$PATH", etcdctl.parent().unwrap().display());
+        place.sh(&format!("env -i PATH=\"{path}\" RAFTKV_TIMEOUT=30s ETCDCTL_COMMAND_TIMEOUT=30s bash -e script"))
+    };
+    with_node(&place, &format!("--port {port}"), |greeting| {
+        let commands: Vec<&str> = greeting.lines().filter(|line| line.starts_with("  ")).collect();
+        let [_, curl, etcdctl] = commands[..] else { panic!("{greeting}") };
+        for (script, reads) in [(commands.join("\n").as_str(), 2), (curl, 1), (etcdctl, 1)] {
+            assert_eq!(run(script).matches("hello").count(), reads, "{script}");
+        }
+    })
+    .await;
 }
 
 /// Runs the README's commands for the second terminal, and then the command that the node suggests.

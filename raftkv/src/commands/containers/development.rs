@@ -39,12 +39,13 @@ pub(super) fn run(dir: Option<&Path>, port: Option<u16>) -> Result<(), Failure> 
     prepare(folder, &node.path(), port).map_err(|error| Failure::new(USAGE, error))?;
     let config = node.load()?;
     let url = check_loopback(&config).map_err(|error| Failure::new(USAGE, error))?;
+    // `admin/env` sets ETCDCTL_ENDPOINTS, and etcdctl refuses a flag that repeats a variable.
     let mut greeting = Some(format!(
         "raftkv is ready at {url}, without TLS and only for this machine.\n{fate}\n\n\
          Try, in another terminal:\n\n  \
          . {env} && raftkv-cli put greeting hello\n  \
          curl {url}/v1/kv/greeting\n  \
-         etcdctl --endpoints {url} get greeting\n\n\
+         ETCDCTL_ENDPOINTS={url} etcdctl get greeting\n\n\
          Press Ctrl-C to stop it.",
         env = quoted(&std::path::absolute(folder.join("admin/env"))?),
     ));
@@ -71,7 +72,8 @@ fn prepare(folder: &Path, path: &Path, port: Option<u16>) -> anyhow::Result<()> 
         founding.write(folder, &[NodeSpec { name: NAME.to_owned(), host: "127.0.0.1".to_owned(), port: native }])?;
     }
     let unusable = || format!("cannot change {}", path.display());
-    let mut document: DocumentMut = fs::read_to_string(path).with_context(unusable)?.parse().with_context(unusable)?;
+    let old = fs::read_to_string(path).with_context(unusable)?;
+    let mut document: DocumentMut = old.parse().with_context(unusable)?;
     let has_listener = document.get("api").is_some_and(|api| api.get("listeners").is_some());
     if has_listener && port.is_none() {
         return Ok(());
@@ -89,7 +91,9 @@ fn prepare(folder: &Path, path: &Path, port: Option<u16>) -> anyhow::Result<()> 
         document["logging"]["level"] = toml_edit::value("warn");
         document["node"].as_table_like_mut().and_then(|node| node.remove("listen_http"));
     }
-    pki::internal::atomic_file::replace(path, &document.to_string()).with_context(unusable)
+    // On a full disk, nothing can be written until the node has released its reserve.
+    let new = document.to_string();
+    if new == old { Ok(()) } else { pki::internal::atomic_file::replace(path, &new).with_context(unusable) }
 }
 
 /// Variables or an edited file must not open the node to other machines. Returns the URL without TLS.
