@@ -175,11 +175,12 @@ pub(crate) fn fit_to_stderr(message: &str) -> String {
     fitted(message, width.filter(|width| *width > 0).unwrap_or(usize::MAX))
 }
 
-/// Breaks the first line of a message and its advice. Other lines may quote input, and stay as they are.
+/// Breaks the first line of a message, its advice and a list of choices. Other lines may quote input, and stay as they are.
 fn fitted(message: &str, width: usize) -> String {
     let fit = |(number, line): (usize, &str)| match number {
         0 => wrapped(line, width, 0, "  "),
         _ if line.starts_with("  try: ") => wrapped_advice(line, width),
+        _ if line.starts_with("  [possible values: ") => wrapped(line, width, 0, "   "),
         _ => line.to_owned(),
     };
     message.split('\n').enumerate().map(fit).collect::<Vec<_>>().join("\n")

@@ -21,7 +21,7 @@ impl Notes {
     pub(super) fn warnings(self) -> Vec<String> {
         let not_a_variable = self.not_a_variable.map(|key| {
             format!(
-                "import can read this file, but a shell cannot, because names such as {key} are not variable names; see --strip-prefix in raftkv-cli export --help"
+                "import can read this file, but a shell and kubectl cannot, because names such as {key} are not variable names; see --strip-prefix in raftkv-cli export --help"
             )
         });
         let leased = self

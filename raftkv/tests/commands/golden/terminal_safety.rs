@@ -86,7 +86,12 @@ async fn q_ends_top_and_a_lock_takes_one_line_of_a_narrow_terminal() {
 #[test]
 fn a_usage_error_is_broken_between_words_on_a_narrow_terminal() {
     let cluster = Cluster::provision(1);
-    for command in ["raftkv-cli get a --level bogus", "raftkv-cli get a --timeout x", "raftkv run --node =a=b="] {
+    for command in [
+        "raftkv-cli get a --level bogus",
+        "raftkv-cli get a --timeout x",
+        "raftkv-cli import --format bogus a",
+        "raftkv run --node =a=b=",
+    ] {
         let (exit, screen) =
             Terminal::start(&cluster.command(&format!("stty cols 80 rows 24; {command}"))).whole_screen();
         assert!(screen.contains("invalid value") && screen.lines().all(|line| line.len() <= 80), "{screen}");
