@@ -128,7 +128,8 @@ async fn bad_tokens_are_named_and_leave_nothing() {
     let [used, revoked, expired, spare] = ["n2", "n3", "n4 --ttl 1s", "n5"].map(token);
     let secret = spare.split(['_', '.']).nth(2).unwrap();
     assert!(!cluster.sh("raftkv-cli scan").contains(secret));
-    cluster.sh(&format!("raftkv join --dir n2 {used} --no-start; raftkv-cli token revoke {revoked}"));
+    cluster.says(&format!("raftkv join --dir n2 {used} --no-start"), 0, "the cluster will have two voters");
+    cluster.sh(&format!("raftkv-cli token revoke {revoked}"));
     cluster.until("[ \"$(raftkv-cli token list | cut -f 2,5)\" = $'n5\\tjoin' ]").await;
     let login = cluster.sh("raftkv-cli token create ann --login | cut -d ' ' -f 3");
     let members = cluster.sh("raftkv-cli member list");
