@@ -218,7 +218,7 @@ impl World {
         let by_priority = if self.checks.model().settings.priorities.is_empty() { 0 } else { 2 };
         let elections = self.term_of_leader().map_or(0, |term| term.0 - episode.term.0);
         assert!(elections <= elections_max + by_priority, "{kind:?}: leadership flaps: {elections} elections by {now}");
-        if kind == Kind::BreakFollowsLeader {
+        if kind == Kind::BreakFollowsLeader && self.nodes[victim].leads() {
             // Until the third leader has handed over, some voter has not used its second chance. Later waits
             // grow with the time for which leadership has kept moving.
             let since = episode.victim_since;
