@@ -364,13 +364,16 @@ async fn a_promotion_that_would_lose_the_quorum_is_refused_and_shown() {
     let cluster = Cluster::start(1).await;
     add(&cluster, "n2", free_runs_of_three(1).unwrap()[0], "n2");
     let promote = |more: &[&str]| cluster.cli(&[&["-o", "plain", "member", "promote", "n2"], more].concat());
-    let dry = eventually("the leader misses the node that is not there", || async {
-        let tried = promote(&["--dry-run"]);
-        (tried.status.code() == Some(8)).then_some(tried)
-    })
-    .await;
-    for refused in [dry, promote(&["--timeout", "2s"])] {
-        assert_eq!(refused.status.code(), Some(8), "{}", stderr(&refused));
+    for options in [&["--dry-run"][..], &["--timeout", "2s"]] {
+        // A dry run succeeds until the leader misses the node. After its timeout, the real command has only a moment
+        // to ask whether the change is unsafe, and otherwise exits with code 5.
+        let refused = eventually("the refusal", || async {
+            let tried = promote(options);
+            let is_expected = options == ["--dry-run"] || matches!(tried.status.code(), Some(5 | 8));
+            assert!(is_expected, "{}", stderr(&tried));
+            (tried.status.code() == Some(8)).then_some(tried)
+        })
+        .await;
         let shown = String::from_utf8(refused.stdout.clone()).unwrap();
         assert_eq!(shown, "before\tn1\tn2\t1 of 1\tn1\nafter\tn1 n2\t-\t2 of 2\tn1\n");
     }
