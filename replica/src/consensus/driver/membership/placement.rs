@@ -68,7 +68,7 @@ struct FormerLeader {
     grade: Grade,
     since: Instant,
     surpassed: Streak,
-    /// How many further chances it has missed before its grade was forgotten.
+    /// How often another chance has ended with a bad grade before the first grade was forgotten.
     relapses: u32,
 }
 
