@@ -14,8 +14,8 @@ async fn a_setting_that_keeps_a_node_from_connecting_is_named_and_can_be_overrid
     cluster.nodes[2].stop();
     cluster.nodes[2].start();
     let named = "n3: it cannot connect to the other members, because cluster.election_timeout_ms is 3s in its file";
-    let verdict = verdict_until(&cluster, |verdict| verdict.contains(named)).await;
-    assert!(!verdict.contains("peer port"), "{verdict}");
+    // During an election, the verdict can give advice about the peer port of another node.
+    verdict_until(&cluster, |verdict| verdict.contains(named) && !verdict.contains("peer port")).await;
 
     cluster.run("settings set election_timeout_ms 3s");
     cluster.agreed_leader().await;
