@@ -57,14 +57,26 @@ async fn a_development_node_serves_local_programs_but_no_web_page_and_keeps_data
 
     with_node(&place, &format!("--dir kept --port {port}"), |greeting| drop(place.sh(command_for_the_cli(greeting))))
         .await;
+    // The next run shows that a refused one has changed nothing.
+    place.says(&format!("raftkv run --dev --dir kept --port {}", port + 1), 2, "was created with another port");
     with_node(&place, "--dir kept", |_| assert!(get(port, "host: localhost").ends_with("hello"))).await;
-    // A full disk would not allow the configuration to be written again.
-    let written_at = || fs::metadata(place.path("kept/dev/raftkv.toml")).unwrap().modified().unwrap();
-    let before = written_at();
-    with_node(&place, &format!("--dir kept --port {port}"), |_| assert_eq!(written_at(), before)).await;
+    with_node(&place, &format!("--dir kept --port {port}"), |_| {}).await;
     place.says("RAFTKV_API_LISTENERS=https://0.0.0.0:9 raftkv run --dev --dir kept", 2, "serves only this machine");
     place.says("RAFTKV_API_INSECURE_ALLOW_PLAINTEXT=true raftkv run --dev --dir kept", 2, "web pages");
     place.says(&format!("raftkv run --dev --dir out --port {port}"), 2, "out");
+}
+
+#[test]
+#[ignore = "needs strace: make test-all"]
+fn a_fault_at_any_step_leaves_a_complete_development_node_or_says_that_it_is_incomplete() {
+    let place = workplace();
+    place.at_every_step(|dir, fault| {
+        let run = format!("raftkv run --dev --dir {dir} --port {}", free_runs_of_three(1).unwrap()[0]);
+        // This setting is refused only once the node is complete, so the command ends without serving.
+        let said =
+            place.sh(&format!("export RAFTKV_API_INSECURE_ALLOW_PLAINTEXT=true; {fault} {run} || {run} 2>&1 || true"));
+        assert!(said.contains("web pages") || said.contains("holds an incomplete cluster"), "{fault}: {said}");
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,12 +5,14 @@ use crate::commands::node::NodeArguments;
 use crate::commands::start::run_node_with;
 use crate::commands::{Failure, quoted, tell};
 use anyhow::{Context, anyhow, bail, ensure};
+use pki::internal::atomic_file;
 use raftkv::Configuration;
 use raftkv::config::FILE_NAME;
 use raftkv::internal::listeners::{Plaintext, api_listeners};
 use raftkv::ports::{free_runs_of_three, is_free_run_of_three};
 use raftkv::provision::{ClusterSettings, Founding, NodeSpec, random_cluster_id};
 use replica::internal::exit::USAGE;
+use replica::internal::marker::FIRST_START;
 use std::fs::{self, Permissions};
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::PermissionsExt;
@@ -36,7 +38,9 @@ pub(super) fn run(dir: Option<&Path>, port: Option<u16>) -> Result<(), Failure> 
         }
     };
     let node = NodeArguments { dir: Some(folder.join(NAME)), config: None, data_dir: None };
-    prepare(folder, &node.path(), port).map_err(|error| Failure::new(USAGE, error))?;
+    let is_new = !node.path().exists() || folder.join(transport::UNFINISHED).exists();
+    let prepared = if is_new { create(folder, port) } else { check_existing(folder, &node.path(), port) };
+    prepared.map_err(|error| Failure::new(USAGE, error))?;
     let config = node.load()?;
     let url = check_loopback(&config).map_err(|error| Failure::new(USAGE, error))?;
     // `admin/env` sets ETCDCTL_ENDPOINTS, and etcdctl refuses a flag that repeats a variable.
@@ -52,48 +56,60 @@ pub(super) fn run(dir: Option<&Path>, port: Option<u16>) -> Result<(), Failure> 
     run_node_with(&node, &mut |_| greeting.take().iter().for_each(|text| tell(text)))
 }
 
-/// Creates the node unless it exists, and records the port.
-fn prepare(folder: &Path, path: &Path, port: Option<u16>) -> anyhow::Result<()> {
-    let is_new = !path.exists() || folder.join(transport::UNFINISHED).exists();
-    if is_new {
-        let native = match port {
-            Some(port) => port + 1,
-            None if is_free_run_of_three(NATIVE_PORT) => NATIVE_PORT,
-            None => free_runs_of_three(1).context("cannot choose ports")?[0],
-        };
-        // The ports never change afterwards, so they are checked before anything is written.
-        for port in [port.unwrap_or(ETCD_PORT), native, native + 1] {
-            TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
-                anyhow!("cannot listen on 127.0.0.1:{port}: {error}; stop etcd or the other node, or choose a port with --port")
-            })?;
-        }
-        let mut founding = Founding::new(&random_cluster_id(), ClusterSettings::default());
-        limit_history(&mut founding);
-        founding.write(folder, &[NodeSpec { name: NAME.to_owned(), host: "127.0.0.1".to_owned(), port: native }])?;
+/// Creates the node. Its files appear together, so an interrupted command leaves no node without its listener.
+fn create(folder: &Path, port: Option<u16>) -> anyhow::Result<()> {
+    let native = match port {
+        Some(port) => port + 1,
+        None if is_free_run_of_three(NATIVE_PORT) => NATIVE_PORT,
+        None => free_runs_of_three(1).context("cannot choose ports")?[0],
+    };
+    let port = port.unwrap_or(ETCD_PORT);
+    // The ports never change afterwards, so they are checked before anything is written.
+    for port in [port, native, native + 1] {
+        TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
+            anyhow!(
+                "cannot listen on 127.0.0.1:{port}: {error}; stop etcd or the other node, or choose a port with --port"
+            )
+        })?;
     }
-    let unusable = || format!("cannot change {}", path.display());
-    let old = fs::read_to_string(path).with_context(unusable)?;
-    let mut document: DocumentMut = old.parse().with_context(unusable)?;
-    let has_listener = document.get("api").is_some_and(|api| api.get("listeners").is_some());
-    if has_listener && port.is_none() {
-        return Ok(());
-    }
-    ensure!(
-        is_new || has_listener,
-        "{FILE_NAME} in {} was not created by --dev; omit --dev, or choose another directory",
-        folder.display()
-    );
-    let url = format!("http://127.0.0.1:{}", port.unwrap_or(ETCD_PORT));
+    let mut founding = Founding::new(&random_cluster_id(), ClusterSettings::default());
+    limit_history(&mut founding);
+    let spec = NodeSpec { name: NAME.to_owned(), host: "127.0.0.1".to_owned(), port: native };
+    let directory = founding.begin(folder, &[spec])?;
+    complete(&directory.unfinished().join(NAME), port)
+        .and_then(|()| Ok(directory.finish()?))
+        .with_context(|| format!("cannot create {}", folder.display()))
+}
+
+/// Gives the node in `dir` its listener without TLS, and marks the node as new.
+fn complete(dir: &Path, port: u16) -> anyhow::Result<()> {
+    let path = dir.join(FILE_NAME);
+    let mut document: DocumentMut = fs::read_to_string(&path)?.parse()?;
+    let url = format!("http://127.0.0.1:{port}");
     document["api"]["listeners"] = toml_edit::value(Array::from_iter([&url]));
     document["api"]["advertise_urls"] = toml_edit::value(Array::from_iter([&url]));
-    if is_new {
-        // The greeting would scroll away, and the status page would only be one more port.
-        document["logging"]["level"] = toml_edit::value("warn");
-        document["node"].as_table_like_mut().and_then(|node| node.remove("listen_http"));
-    }
-    // On a full disk, nothing can be written until the node has released its reserve.
-    let new = document.to_string();
-    if new == old { Ok(()) } else { pki::internal::atomic_file::replace(path, &new).with_context(unusable) }
+    // The greeting would scroll away, and the status page would only be one more port.
+    document["logging"]["level"] = toml_edit::value("warn");
+    document["node"].as_table_like_mut().and_then(|node| node.remove("listen_http"));
+    atomic_file::replace(&path, &document.to_string())?;
+    Ok(atomic_file::replace(&dir.join("data").join(FIRST_START), "")?)
+}
+
+/// Checks that an earlier run has created the node with the same options.
+fn check_existing(folder: &Path, path: &Path, port: Option<u16>) -> anyhow::Result<()> {
+    let unusable = || format!("cannot read {}", path.display());
+    let document: DocumentMut = fs::read_to_string(path).with_context(unusable)?.parse().with_context(unusable)?;
+    let Some(listeners) = document.get("api").and_then(|api| api.get("listeners")?.as_array()) else {
+        bail!("{FILE_NAME} in {} was not created by --dev; omit --dev, or choose another directory", folder.display());
+    };
+    let has = |port: u16| listeners.iter().any(|url| url.as_str().is_some_and(|it| it.ends_with(&format!(":{port}"))));
+    ensure!(
+        port.is_none_or(has),
+        "the node in {} was created with another port; omit --port, or change the section [api] of {}",
+        folder.display(),
+        path.display()
+    );
+    Ok(())
 }
 
 /// Variables or an edited file must not open the node to other machines. Returns the URL without TLS.

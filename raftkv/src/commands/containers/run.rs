@@ -37,7 +37,7 @@ pub(crate) struct Arguments {
     /// Serve HTTP and etcd's API without TLS at 127.0.0.1:2379, and keep the data only with --dir
     #[arg(long, conflicts_with_all = ["nodes", "cluster", "api_names", "endpoints"])]
     dev: bool,
-    /// With --dev, use this port instead of 2379. A new node takes the next two ports as well
+    /// With --dev, create the node with this port instead of 2379. It takes the next two ports as well
     #[arg(long, requires = "dev", conflicts_with_all = ["nodes", "cluster", "api_names", "endpoints"])]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=65532))]
     port: Option<u16>,
