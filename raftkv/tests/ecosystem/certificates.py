@@ -44,7 +44,8 @@ def revoke(name, list_name):
 
 
 def create_for_etcd(hosts):
-    request("ca", "/CN=etcd-ca")
+    # Python 3.13 and later, and with them Patroni, refuse a CA without a key usage.
+    request("ca", "/CN=etcd-ca", "-addext", "keyUsage=critical,keyCertSign,cRLSign")
     issue("server", "/CN=etcd", hosts)
     issue("client", "/CN=program/O=system:masters")
 
@@ -52,7 +53,5 @@ def create_for_etcd(hosts):
 def context(name):
     """Returns the TLS settings of a client with this certificate."""
     settings = ssl.create_default_context(cafile="ca.crt")
-    # The CA has no key usage, like many CAs of etcd.
-    settings.verify_flags &= ~ssl.VERIFY_X509_STRICT
     settings.load_cert_chain(f"{name}.crt", f"{name}.key")
     return settings
