@@ -24,6 +24,8 @@ FAULTY_ATTEMPTS_MAX = 6
 # What the command prints just before it fences etcd, and what the stop command prints first.
 FENCING = "fencing etcd"
 STOPPING = "stopping etcd"
+# Until the command prints this, raftkv may not know that a cut-over has begun.
+BEGUN = "compared "
 UNSAFE = 8
 
 
@@ -129,6 +131,7 @@ class Operator:
     def __init__(self, stores, clients, chance, has_stop_command):
         self.stores, self.clients, self.chance = stores, clients, chance
         self.shell, self.has_stop_command = stores.shell, has_stop_command
+        self.has_begun = False
 
     def copy(self):
         """Closes raftkv and copies the users with their passwords, before clients try it."""
@@ -181,6 +184,7 @@ class Operator:
             targets[victim].kill()
             story.append(f"{victim} after {delay * 1000:.0f} ms")
         output += command.communicate(timeout=DEADLINE_SECONDS)[0]
+        self.has_begun |= BEGUN in output
         # A command that continues a sealed attempt finds the fence in place.
         has_fence = FENCING in output or "continuing it" in output
         assert has_fence or command.returncode != 0, f"no `{FENCING}` in:\n{output}"
@@ -198,7 +202,7 @@ class Operator:
         self.stores.start_raftkv()
         if self.stores.is_raftkv_open():
             return True
-        if choice == "stop" or not self.stores.is_etcd_running():
+        if (choice == "stop" and self.has_begun) or not self.stores.is_etcd_running():
             self.stores.stop_etcd()
             code = self.remedy("etcd has stopped")
             assert code in [0, UNSAFE], f"--finish has exited with {code}"
