@@ -52,12 +52,12 @@ fn client_that_moves_to_another_runtime_goes_on_at_once_and_learns_the_members_t
 async fn write_of_unknown_outcome_is_sent_once_without_a_session() {
     for answer in [Answer::Drop, Answer::Error(ErrorCode::OutcomeUnknown), Answer::Error(ErrorCode::Internal)] {
         let mut cluster = Cluster::new("main");
-        let (first, on_first) = cluster.start(Script::of([answer]));
-        let (second, on_second) = cluster.start(Script::default());
+        let ([first, second], script) = cluster.start_two(Script::of([answer]));
         let client = cluster.builder(&[&first, &second], DEADLINE).without_session().build().unwrap();
         let error = client.put(("k", "v")).await.unwrap_err();
         assert!(matches!(error, Error::OutcomeUnknown { .. }), "{error:?}");
-        assert_eq!((error.endpoint(), on_first.requests(), on_second.requests()), (first.as_str(), 1, 0));
+        assert!([&first, &second].iter().any(|address| *address == error.endpoint()), "{error:?}");
+        assert_eq!(script.requests(), 1);
     }
 }
 
@@ -141,7 +141,7 @@ async fn scan_goes_on_at_another_node_where_it_broke_off() {
     let mut cluster = Cluster::new("main");
     let (breaking, on_breaking) = cluster.start(Script { scan_breaks_after: Some(2), ..Script::default() });
     let (whole, on_whole) = cluster.start(Script::default());
-    let client = cluster.client(&[&breaking, &whole], DEADLINE);
+    let client = cluster.client_of_the_first(&[&breaking, &whole], &on_breaking).await;
     let mut scan = client.scan(Scan::new(Range::from("a"))).await.unwrap();
     let mut keys = Vec::new();
     while let Some(kv) = scan.next().await.unwrap() {

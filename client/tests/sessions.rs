@@ -8,17 +8,10 @@ use std::sync::atomic::Ordering;
 use transport::proto::client as wire;
 use wire::ErrorCode;
 
-/// On a busy machine, the first handshake may be too slow, and a client then uses the next endpoint.
-async fn connected_to_the_first(cluster: &Cluster, endpoints: &[&str], on_first: &Script) -> client::Client {
-    on_first.status.lock().unwrap().name = "first".to_owned();
-    let started = std::time::Instant::now();
-    loop {
-        let client = cluster.client(endpoints, DEADLINE);
-        if client.status().await.unwrap().name == "first" {
-            return client;
-        }
-        assert!(started.elapsed() < DEADLINE, "no client connects to the first endpoint");
-    }
+/// The session's ID is not fixed, because a client that gets no timely response opens a session at the other node.
+fn assert_sent_twice_under_one_number(script: &Script) {
+    let numbers = script.numbers();
+    assert_eq!(numbers, [(numbers[0].0, 1, 1); 2]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -27,7 +20,7 @@ async fn a_write_whose_answer_is_lost_goes_again_under_its_number_on_another_nod
         let mut cluster = Cluster::new("main");
         let (first, on_first) = cluster.start(Script::of([answer]));
         let (second, on_second) = cluster.start(Script::default());
-        let client = connected_to_the_first(&cluster, &[&first, &second], &on_first).await;
+        let client = cluster.client_of_the_first(&[&first, &second], &on_first).await;
         assert_eq!(client.put(("k", "v")).await.unwrap().revision, 7);
         assert_eq!((on_first.numbers(), on_second.numbers()), (vec![(1, 1, 1)], vec![(1, 1, 1)]));
     }
@@ -36,12 +29,10 @@ async fn a_write_whose_answer_is_lost_goes_again_under_its_number_on_another_nod
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_that_gets_no_answer_goes_again_before_the_deadline() {
     let mut cluster = Cluster::new("main");
-    let (silent, on_silent) = cluster.start(Script::of([Answer::Keep]));
-    let (live, on_live) = cluster.start(Script::default());
-    let client = cluster.client(&[&silent, &live], std::time::Duration::from_secs(6));
+    let ([first, second], script) = cluster.start_two(Script::of([Answer::Keep]));
+    let client = cluster.client(&[&first, &second], std::time::Duration::from_secs(6));
     client.put(("k", "v")).await.unwrap();
-    // If connecting to the other node takes long, the second attempt goes to the first node.
-    assert_eq!([on_silent.numbers(), on_live.numbers()].concat(), [(1, 1, 1); 2]);
+    assert_sent_twice_under_one_number(&script);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -119,12 +110,12 @@ async fn a_session_that_was_forgotten_is_replaced_by_a_write_that_was_not_sent_b
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_that_may_have_been_applied_does_not_go_on_in_a_new_session() {
     let mut cluster = Cluster::new("main");
-    let (first, _) = cluster.start(Script::of([Answer::Drop]));
-    let (second, on_second) = cluster.start(Script::of([Answer::Error(ErrorCode::SessionUnknown)]));
+    let ([first, second], script) =
+        cluster.start_two(Script::of([Answer::Drop, Answer::Error(ErrorCode::SessionUnknown)]));
     let client = cluster.client(&[&first, &second], DEADLINE);
     let error = client.put(("k", "v")).await.unwrap_err();
     assert!(matches!(error, Error::OutcomeUnknown { .. }), "{error:?}");
-    assert_eq!(on_second.requests(), 1, "it must not be sent under another number");
+    assert_sent_twice_under_one_number(&script);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

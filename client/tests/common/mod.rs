@@ -286,15 +286,38 @@ impl Cluster {
     }
 
     pub fn start(&mut self, script: Script) -> (String, Arc<Script>) {
+        let script = Arc::new(script);
+        (self.listen(script.clone()), script)
+    }
+
+    /// Starts two nodes that share one script, so that it does not matter which of them a client reaches first.
+    pub fn start_two(&mut self, script: Script) -> ([String; 2], Arc<Script>) {
+        let script = Arc::new(script);
+        ([self.listen(script.clone()), self.listen(script.clone())], script)
+    }
+
+    fn listen(&mut self, script: Arc<Script>) -> String {
         let id = self.listeners.len() as u64 + 1;
         let issued = self.authority.issue_node(NodeId(id), Validity::lasting(LEAF_VALIDITY)).unwrap();
         let credentials = credentials(&self.authority, &issued);
-        let script = Arc::new(script);
         let bind = SocketAddr::from(([127, 0, 0, 1], 0));
-        let listener = ClientListener::start(bind, &credentials, ClientLimits::default(), script.clone()).unwrap();
+        let listener = ClientListener::start(bind, &credentials, ClientLimits::default(), script).unwrap();
         let address = listener.local_address().unwrap().to_string();
         self.listeners.push(listener);
-        (address, script)
+        address
+    }
+
+    /// On a busy machine, the first handshake may be too slow, and a client then uses the next endpoint.
+    pub async fn client_of_the_first(&self, endpoints: &[&str], on_first: &Script) -> Client {
+        on_first.status.lock().unwrap().name = "first".to_owned();
+        let started = Instant::now();
+        loop {
+            let client = self.client(endpoints, DEADLINE);
+            if client.status().await.unwrap().name == "first" {
+                return client;
+            }
+            assert!(started.elapsed() < DEADLINE, "no client connects to the first endpoint");
+        }
     }
 
     pub fn client(&self, endpoints: &[&str], timeout: Duration) -> Client {
