@@ -205,6 +205,10 @@ fn refuse_existing(out: &Path) -> anyhow::Result<()> {
         return Ok(());
     }
     if out.join(UNFINISHED).exists() {
+        // A command that is still running holds this lock, and its files must not be removed.
+        if fs::File::open(out).is_ok_and(|it| matches!(it.try_lock(), Err(fs::TryLockError::WouldBlock))) {
+            bail!("another command is creating a cluster in {}; wait for it, or choose another --dir", out.display());
+        }
         bail!(
             "{} holds an incomplete cluster, left by a command that was killed; remove everything in it and retry",
             out.display()

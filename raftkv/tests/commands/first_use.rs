@@ -57,13 +57,24 @@ async fn a_development_node_serves_local_programs_but_no_web_page_and_keeps_data
 
     with_node(&place, &format!("--dir kept --port {port}"), |greeting| drop(place.sh(command_for_the_cli(greeting))))
         .await;
-    // The next run shows that a refused one has changed nothing.
+    // A full disk would not allow the configuration to be written again.
+    let written_at = || fs::metadata(place.path("kept/dev/raftkv.toml")).unwrap().modified().unwrap();
+    let before = written_at();
     place.says(&format!("raftkv run --dev --dir kept --port {}", port + 1), 2, "was created with another port");
     with_node(&place, "--dir kept", |_| assert!(get(port, "host: localhost").ends_with("hello"))).await;
-    with_node(&place, &format!("--dir kept --port {port}"), |_| {}).await;
+    with_node(&place, &format!("--dir kept --port {port}"), |_| assert_eq!(written_at(), before)).await;
     place.says("RAFTKV_API_LISTENERS=https://0.0.0.0:9 raftkv run --dev --dir kept", 2, "serves only this machine");
     place.says("RAFTKV_API_INSECURE_ALLOW_PLAINTEXT=true raftkv run --dev --dir kept", 2, "web pages");
     place.says(&format!("raftkv run --dev --dir out --port {port}"), 2, "out");
+}
+
+#[test]
+fn a_directory_that_another_command_is_filling_is_not_called_abandoned() {
+    let (place, port) = (workplace(), free_runs_of_three(1).unwrap()[0]);
+    let _filling = transport::NewDirectory::begin(&place.path("busy")).unwrap();
+    for command in [format!("run --dev --port {port}"), "init --node n1=127.0.0.1".to_owned()] {
+        place.says(&format!("raftkv {command} --dir busy"), 2, "another command is creating a cluster in busy");
+    }
 }
 
 #[test]

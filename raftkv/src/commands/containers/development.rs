@@ -105,7 +105,7 @@ fn check_existing(folder: &Path, path: &Path, port: Option<u16>) -> anyhow::Resu
     let has = |port: u16| listeners.iter().any(|url| url.as_str().is_some_and(|it| it.ends_with(&format!(":{port}"))));
     ensure!(
         port.is_none_or(has),
-        "the node in {} was created with another port; omit --port, or change the section [api] of {}",
+        "the node in {} was created with another port; omit --port, or change the port in api.listeners and api.advertise_urls in {}",
         folder.display(),
         path.display()
     );
