@@ -19,6 +19,9 @@ $(RELEASE_TARGETS): export CARGO_TARGET_DIR := $(RELEASE_TARGET_DIR)
 # `--workspace` selects the same features as the tests do, so they share the compiled dependencies.
 PROGRAMS := --locked --workspace --bin raftkv --bin raftkv-cli
 RELEASE_TESTS := cargo test --locked --release --workspace --no-fail-fast --test integration --
+# CI tests only with the profile `full`. With the default profile, the lints would compile RocksDB and
+# the build scripts once more.
+LINTED := --locked --workspace $(if $(filter-out false,$(CI)),--profile full)
 TOOLS := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/raftkv/tools
 # rustup installs cargo here. A shell that was started before that does not have it in PATH yet.
 export PATH := $(PATH):$(HOME)/.cargo/bin
@@ -96,9 +99,9 @@ lint: toolchain ## Check formatting, lints, rustdoc, dependencies, scripts and w
 		scripts/bench-faults scripts/check-api scripts/manual docs/examples
 	$(TOOLS)/actionlint/bin/actionlint .github/workflows/*.yml
 	$(TOOLS)/cargo-deny/bin/cargo-deny --locked check licenses bans sources
-	cargo clippy --locked --workspace --all-targets --features raftkv-fuzz/libfuzzer -- -D warnings
+	cargo clippy $(LINTED) --all-targets --features raftkv-fuzz/libfuzzer -- -D warnings
 	@$(MAKE) --no-print-directory boot-check BOOT_TARGET_DIR="$(BOOT_TARGET_DIR)"
-	RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --document-private-items
+	RUSTDOCFLAGS="-D warnings" cargo doc $(LINTED) --no-deps --document-private-items
 
 instructions: setup ## Fail if a hot path needs over 10 % more instructions than were recorded
 	cargo bench --locked --workspace --bench instructions

@@ -81,6 +81,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "raftkv-transport",
         ],
     ),
+    ("raftkv-instructions", &[]),
     (
         "raftkv-sim",
         &[

@@ -27,7 +27,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 type Counts = BTreeMap<String, u64>;
 
 /// The accepted counts, relative to this package, which is the working directory of a benchmark.
-const COUNTS_FILE: &str = "benches/instructions/counts.txt";
+const COUNTS_FILE: &str = "counts.txt";
 const TOLERANCE_PERCENT: u64 = 10;
 /// The environment variable that names the path that a child process runs.
 const CHILD: &str = "RAFTKV_HOT_PATH";

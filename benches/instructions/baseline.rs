@@ -18,7 +18,9 @@ pub(crate) fn measure() -> anyhow::Result<Counts> {
     ensure!(!commit.is_empty(), "{COUNTS_FILE} is not committed");
 
     let checkout = tempfile::tempdir_in(Path::new(env!("CARGO_TARGET_TMPDIR")))?;
-    output_of(Command::new("git").args(["clone", "--quiet", "--shared", "--no-checkout", ".."]).arg(checkout.path()))?;
+    output_of(
+        Command::new("git").args(["clone", "--quiet", "--shared", "--no-checkout", "../.."]).arg(checkout.path()),
+    )?;
     output_of(Command::new("git").args(["checkout", "--quiet", &commit]).current_dir(checkout.path()))?;
     // Cargo tells two checkouts apart only by the age of their files, so they must not share a
     // target directory.
@@ -28,5 +30,5 @@ pub(crate) fn measure() -> anyhow::Result<Counts> {
             .env("CARGO_TARGET_DIR", checkout.path().join("target"))
             .current_dir(checkout.path()),
     )?;
-    parse(&fs::read_to_string(checkout.path().join("benches").join(COUNTS_FILE))?)
+    parse(&fs::read_to_string(checkout.path().join("benches/instructions").join(COUNTS_FILE))?)
 }
