@@ -109,6 +109,7 @@ impl Handles {
             draining: Draining::default(),
             reporter,
             failures,
+            is_stopped_by_read: false.into(),
             settings: LiveSettings { file: config.file_settings(), state: recovered.shared.clone() },
             ledger: Arc::new(Ledger::new(limits, pressure.clone())),
             pressure,

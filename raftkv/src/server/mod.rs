@@ -51,6 +51,7 @@ use replica::internal::failure::{NodeFailure, StartFailure};
 use replica::internal::incarnation::Bootstrap;
 use replica::internal::shutdown::shut_down;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use stopping::Stopping;
 use storage::identity::DataDirectory;
 use storage::wal::disk::Disk;
@@ -229,6 +230,16 @@ impl Node {
         access_log.flush().await;
         free_ports::wait_for(&config).await;
         outcome
+    }
+
+    /// Drops a node that has [`failed`](Node::failed). If a read has caused the failure, the open requests get their
+    /// responses first, so that the client learns of the damage. After any other failure, a thread that they need
+    /// may be gone, or the node must stop voting at once.
+    #[doc(hidden)]
+    pub async fn abandon(self) {
+        if self.local.is_stopped_by_read.load(Ordering::Acquire) {
+            Stopping(self).drain_at_once().await;
+        }
     }
 }
 

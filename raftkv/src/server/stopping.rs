@@ -4,7 +4,7 @@ use super::Node;
 use crate::api::http::ApiListener;
 use crate::node::blocking::blocking;
 use crate::service::draining::DRAIN_TIME_MAX;
-use futures_util::future::OptionFuture;
+use futures_util::future::{FutureExt, OptionFuture};
 use raft::Role;
 use replica::internal::driver::{Input, TransferRefusal};
 use replica::internal::failure::NodeFailure;
@@ -14,6 +14,23 @@ use tokio::sync::oneshot;
 
 /// A server that is shutting down.
 pub(super) struct Stopping(pub(super) Node);
+
+impl Stopping {
+    /// Refuses new requests on all ports at the same time, and waits for the open ones.
+    pub(super) async fn drain_at_once(mut self) {
+        let api = self.close_api();
+        tokio::join!(api, self.drain_all());
+    }
+
+    /// Closes the HTTPS port and ends the streams at once. The future waits for that port's open requests.
+    fn close_api(&mut self) -> impl Future<Output = ()> + use<> {
+        // Connections are notified first, so that clients do not reopen their streams on this node.
+        let api = self.0.listeners.https.take().map(ApiListener::close);
+        self.0.local.draining.begin();
+        self.0.local.watches.wake_all();
+        OptionFuture::from(api).map(drop)
+    }
+}
 
 impl ShuttingDown for Stopping {
     type Outcome = Result<(), NodeFailure>;
@@ -48,11 +65,7 @@ impl ShuttingDown for Stopping {
     }
 
     async fn drain_forwarding(&mut self) {
-        // Connections are notified first, so that clients do not reopen their streams on this node.
-        let api = self.0.listeners.https.take().map(ApiListener::close);
-        self.0.local.draining.begin();
-        self.0.local.watches.wake_all();
-        OptionFuture::from(api).await;
+        self.close_api().await;
     }
 
     async fn drain_all(&mut self) {

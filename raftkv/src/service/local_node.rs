@@ -63,6 +63,8 @@ pub(crate) struct LocalNode {
     pub(crate) reporter: Arc<StatusReporter>,
     /// Reports a failure that stops the node.
     pub(crate) failures: FailureReporter,
+    /// Whether a read has reported such a failure. Its client may still wait for the error.
+    pub(crate) is_stopped_by_read: AtomicBool,
     pub(crate) findings: Arc<Findings>,
     /// Whether the driver has decided that clients must use other nodes.
     pub(crate) is_unfit: Arc<AtomicBool>,
@@ -114,6 +116,7 @@ impl LocalNode {
         // Nobody can repair the only voter, so the writes that it would still accept could be lost. But once the verdict
         // has reported the damage, the operator needs the node to export the other keys.
         if state_is_damaged(&error) && !self.members.have_other_voters() && self.findings.lock().damage().is_none() {
+            self.is_stopped_by_read.store(true, Ordering::Release);
             return self.failures.stop(NodeFailure::State(error));
         }
         self.findings.record(error);

@@ -4,6 +4,7 @@
 
 pub mod bed;
 mod cargo;
+pub mod damage;
 pub mod help;
 pub mod https;
 pub mod load;

@@ -2,8 +2,14 @@
 //! discard its files only if other nodes can repair it. It must find that out even if the best
 //! source for it was lost too.
 
+use crate::common::damage::node_with_damaged_value;
+use crate::common::https::{grpc, request, url};
 use crate::common::{Cluster, TestNode, eventually};
+use axum::body::Body;
 use client::{CertificateAuthority, MemberEdit, NewMember};
+use etcd_api::etcdserverpb::RangeRequest;
+use etcd_api::etcdserverpb::kv_client::KvClient;
+use hyper::Request;
 use raftkv::config::FILE_NAME;
 use raftkv::ports::free_runs_of_three;
 use std::fs;
@@ -156,4 +162,23 @@ async fn the_only_voter_left_moves_nothing_even_if_it_had_joined() {
     cluster.nodes[1].start();
     assert_eq!(cluster.nodes[1].wait().code(), Some(9), "{}", cluster.nodes[1].log());
     is_untouched(&cluster.nodes[1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_only_voter_tells_an_http_client_of_the_damage_before_it_stops() {
+    let (mut cluster, _) = node_with_damaged_value("color").await;
+    let node = &cluster.nodes[0];
+    let answer = request(&cluster, node, Request::get(url(node, "/v1/kv/color")).body(Body::empty()).unwrap()).await;
+    assert_eq!(answer.json()["code"], "corrupt", "{answer:?}");
+    assert_eq!(cluster.nodes[0].wait().code(), Some(9), "{}", cluster.nodes[0].log());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_only_voter_tells_an_etcd_client_of_the_damage_before_it_stops() {
+    let (mut cluster, _) = node_with_damaged_value("color").await;
+    let mut kv = KvClient::new(grpc(&cluster, &cluster.nodes[0], true).await);
+    let status = kv.range(RangeRequest { key: "color".into(), ..RangeRequest::default() }).await.unwrap_err();
+    assert_eq!(status.code(), tonic::Code::DataLoss, "{status}");
+    // The client keeps its connection, which must not keep the node running.
+    assert_eq!(cluster.nodes[0].wait().code(), Some(9), "{}", cluster.nodes[0].log());
 }

@@ -203,7 +203,10 @@ async fn serve(
         Some(failure) if is_repairable => Err(Failure::new(OTHER, failure)),
         // The reason is in the log already.
         Some(NodeFailure::Removed { .. }) => Ok(server.stop().await?),
-        Some(failure) => Err(failure.into()),
+        Some(failure) => {
+            server.abandon().await;
+            Err(failure.into())
+        }
         None => {
             tracing::info!("stopping");
             Ok(server.stop().await?)

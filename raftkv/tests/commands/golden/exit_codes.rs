@@ -3,15 +3,11 @@
 
 use super::cluster::led_by_the_first;
 use super::transcript::Transcript;
-use crate::common::{Cluster, DEADLINE, eventually, stderr};
+use crate::common::damage::node_with_damaged_value;
+use crate::common::{Cluster, eventually, stderr};
 use raftkv::ports::free_runs_of_three;
-use sha2::{Digest, Sha256};
-use std::fs;
 use std::io::Write;
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
-use std::time::Instant;
 
 #[track_caller]
 fn ends_with(output: &Output, code: i32) {
@@ -115,74 +111,19 @@ async fn code_8_a_removal_that_would_lose_the_majority() {
     transcript.check("exit-8");
 }
 
-/// A block of the state is damaged on the disk. A read must report the damage and never return
-/// wrong data, and then the node stops. If it stops before the response is sent, the client gets no
-/// response, and the test tries again.
+/// A read must report the damage and never return wrong data, and then the node stops.
 #[tokio::test(flavor = "multi_thread")]
 async fn code_9_a_value_that_is_damaged_on_disk() {
-    let mut cluster = Cluster::start(1).await;
-    // The value does not compress, so the test can find its bytes in the files.
-    let value: Vec<u8> = (0..100_u32).flat_map(|number| Sha256::digest(number.to_le_bytes())).collect();
-    cluster.client().put(("color", value.clone())).await.expect("the cluster works");
-    // Stop the node gracefully, so that its state is written to files.
-    assert!(cluster.nodes[0].stop().success(), "{}", cluster.nodes[0].log());
-    let deadline = Instant::now() + DEADLINE;
-    let (output, damaged) = loop {
-        cluster.nodes[0].start();
-        cluster.agreed_leader().await;
-        // Damage the file while the node runs, and before it has read the value. At its start,
-        // RocksDB may compact files and would find the damage before a client can ask.
-        let damaged = damage(&cluster.nodes[0].data(), &value[1000..1064]);
-        assert!(!damaged.is_empty(), "the value is not on the disk");
-        let output = cluster.cli(&["get", "color", "--timeout", "5s"]);
-        let node = cluster.nodes[0].wait();
-        assert_eq!(node.code(), Some(9), "the node goes on with a damaged state: {}", cluster.nodes[0].log());
-        assert!(output.stdout.is_empty(), "something was read");
-        if output.status.code() != Some(5) {
-            break (output, damaged);
-        }
-        // The node stopped before its response was sent. Flip the bit back and try again. If
-        // several files contained the value, only one is still in use, and the others may be gone.
-        let mended = damage(&cluster.nodes[0].data(), &flipped(&value[1000..1064]));
-        assert!(!mended.is_empty(), "nothing is left of {damaged:?}");
-        assert!(Instant::now() < deadline, "nobody hears of the damage: {}", stderr(&output));
-    };
-    ends_with(&output, 9);
+    let (mut cluster, damaged) = node_with_damaged_value("color").await;
     let mut transcript = Transcript::of(&cluster);
     // The name of the file and its checksums depend on when RocksDB flushed.
     transcript.numbers_vary();
     for file in damaged {
         transcript.replace(file, "FILE.sst");
     }
-    transcript.write("raftkv-cli get color --timeout 5s", "", &output);
+    ends_with(&transcript.run(cluster.cli_at(&cluster.endpoints()), &["get", "color"]), 9);
+    assert_eq!(cluster.nodes[0].wait().code(), Some(9), "{}", cluster.nodes[0].log());
     transcript.check("exit-9");
-}
-
-/// Returns the bytes as [`damage`] leaves them.
-fn flipped(needle: &[u8]) -> Vec<u8> {
-    let mut flipped = needle.to_vec();
-    flipped[0] ^= 1;
-    flipped
-}
-
-/// Flips a bit at each place where `needle` is in a RocksDB file below `folder`. Returns the names
-/// of these files.
-fn damage(folder: &Path, needle: &[u8]) -> Vec<String> {
-    let mut damaged = Vec::new();
-    for path in files(folder).iter().filter(|path| path.extension().is_some_and(|ending| ending == "sst")) {
-        let bytes = fs::read(path).expect("the node is dead and its files can be read");
-        let Some(position) = bytes.windows(needle.len()).position(|window| window == needle) else { continue };
-        let file = fs::OpenOptions::new().write(true).open(path).expect("its files can be written");
-        file.write_all_at(&[bytes[position] ^ 1], position as u64).expect("its files can be written");
-        damaged.push(path.file_name().expect("a file has a name").to_string_lossy().into_owned());
-    }
-    damaged
-}
-
-fn files(folder: &Path) -> Vec<PathBuf> {
-    let entries =
-        fs::read_dir(folder).expect("the folder can be read").map(|entry| entry.expect("it can be read").path());
-    entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
 /// The port is free, so that no node can respond on it.
