@@ -204,11 +204,13 @@ fn refuse_existing(out: &Path) -> anyhow::Result<()> {
     if NewDirectory::is_free(out).with_context(|| format!("cannot use {}", out.display()))? {
         return Ok(());
     }
+    // A command that is still running holds the lock, and its files must not be removed.
+    let is_locked = |directory: fs::File| matches!(directory.try_lock_shared(), Err(fs::TryLockError::WouldBlock));
+    if out.join(UNFINISHED).exists() && fs::File::open(out).is_ok_and(is_locked) {
+        bail!("another command is creating a cluster in {}; wait for it, or choose another --dir", out.display());
+    }
+    // This is checked again, because that command may have finished just before the check of its lock.
     if out.join(UNFINISHED).exists() {
-        // A command that is still running holds this lock, and its files must not be removed.
-        if fs::File::open(out).is_ok_and(|it| matches!(it.try_lock(), Err(fs::TryLockError::WouldBlock))) {
-            bail!("another command is creating a cluster in {}; wait for it, or choose another --dir", out.display());
-        }
         bail!(
             "{} holds an incomplete cluster, left by a command that was killed; remove everything in it and retry",
             out.display()
