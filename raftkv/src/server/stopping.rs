@@ -19,7 +19,8 @@ impl Stopping {
     /// Refuses new requests on all ports at the same time, and waits for the open ones.
     pub(super) async fn drain_at_once(mut self) {
         let api = self.close_api();
-        tokio::join!(api, self.drain_all());
+        self.0.inbox.push(Input::Draining);
+        tokio::join!(api, self.0.listeners.quic.drain_lingering(DRAIN_TIME_MAX));
     }
 
     /// Closes the HTTPS port and ends the streams at once. The future waits for that port's open requests.

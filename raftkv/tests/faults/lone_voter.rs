@@ -4,7 +4,7 @@
 
 use crate::common::damage::node_with_damaged_value;
 use crate::common::https::{grpc, request, url};
-use crate::common::{Cluster, TestNode, eventually};
+use crate::common::{Cluster, DEADLINE, TestNode, eventually};
 use axum::body::Body;
 use client::{CertificateAuthority, MemberEdit, NewMember};
 use etcd_api::etcdserverpb::RangeRequest;
@@ -181,4 +181,15 @@ async fn the_only_voter_tells_an_etcd_client_of_the_damage_before_it_stops() {
     assert_eq!(status.code(), tonic::Code::DataLoss, "{status}");
     // The client keeps its connection, which must not keep the node running.
     assert_eq!(cluster.nodes[0].wait().code(), Some(9), "{}", cluster.nodes[0].log());
+}
+
+/// Scans and watches have streams of their own, which the end of the connection must not overtake.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_only_voter_tells_a_scan_and_a_watch_of_the_damage_before_it_stops() {
+    for command in ["scan", "watch color --from-rev 1"] {
+        let (mut cluster, _) = node_with_damaged_value("color").await;
+        // A watch that misses the error would wait for the node forever.
+        cluster.says(&format!("timeout {} raftkv-cli {command}", DEADLINE.as_secs()), 9, "corrupt data");
+        assert_eq!(cluster.nodes[0].wait().code(), Some(9), "{}", cluster.nodes[0].log());
+    }
 }

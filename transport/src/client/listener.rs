@@ -44,7 +44,7 @@ use crate::client::admin::{self, AdminReply};
 use crate::client::codec::kind;
 use crate::client::enrolment::{ENROLMENTS_MAX, EnrollingClient};
 use crate::client::relay::RELAYS_MAX;
-use crate::client::requests::{self, Greeted};
+use crate::client::requests::{self, Drain, Greeted};
 use crate::client::response_stream::Unread;
 use crate::client::watch::WatchResponder;
 use crate::quic::WATCHES_MAX;
@@ -274,9 +274,9 @@ pub(crate) struct ListenerShared {
     pub(crate) relays: Semaphore,
     /// Replies that wait for clients to read them.
     pub(crate) unread: Arc<Unread>,
-    /// Whether the listener is draining. Each stream of requests has a receiver until the stream
+    /// How the listener drains, once it does. Each stream of requests has a receiver until the stream
     /// has ended.
-    pub(crate) draining: watch::Sender<bool>,
+    pub(crate) draining: watch::Sender<Option<Drain>>,
 }
 
 impl ListenerShared {
@@ -328,7 +328,7 @@ impl ClientPort {
 /// The client port. Dropping it closes every connection.
 pub struct ClientListener {
     port: ClientPort,
-    draining: watch::Sender<bool>,
+    draining: watch::Sender<Option<Drain>>,
     endpoint: Endpoint,
     entrance: Arc<TcpEntrance>,
     /// The endpoint for the connections that arrive through `entrance`.
@@ -359,7 +359,7 @@ impl ClientListener {
         let (ledger, unread_bytes) = service.memory().unwrap_or_else(|| (Arc::new(own_ledger()), Arc::default()));
         let watches = Arc::new(Semaphore::new(limits.watches_total_max));
         let unread = Arc::new(Unread::new(limits.not_taken_max, limits.unread_bytes_max, unread_bytes));
-        let draining = watch::Sender::new(false);
+        let draining = watch::Sender::new(None);
         let shared = Arc::new(ListenerShared {
             draining: draining.clone(),
             credentials: credentials.clone(),
@@ -401,7 +401,17 @@ impl ClientListener {
     /// Accepts no more requests, and waits until the clients have received the replies to their
     /// pending requests, but no longer than `time_max`.
     pub async fn drain(&self, time_max: Duration) {
-        self.draining.send_replace(true);
+        self.drain_as(Drain::Prompt, time_max).await;
+    }
+
+    /// Like [`drain`](Self::drain), but also gives the clients a moment to read the ends of their scans and watches.
+    #[doc(hidden)]
+    pub async fn drain_lingering(&self, time_max: Duration) {
+        self.drain_as(Drain::Lingering, time_max).await;
+    }
+
+    async fn drain_as(&self, drain: Drain, time_max: Duration) {
+        self.draining.send_replace(Some(drain));
         // The outcome of the remaining writes is unknown to their clients.
         let _drained = tokio::time::timeout(time_max, self.draining.closed()).await;
     }
@@ -516,7 +526,7 @@ async fn reply_to_hello(
 ) -> Result<Greeted, Refusal> {
     let protocol = |reason: String| Refusal::new(RefusalCode::Protocol, reason);
     let draining = shared.draining.subscribe();
-    if *draining.borrow() {
+    if draining.borrow().is_some() {
         return Err(Refusal::new(RefusalCode::Done, SHUTTING_DOWN));
     }
     let mut revoked = shared.service.until_revoked(&tls::chain_of(connection), &source);

@@ -48,6 +48,16 @@ const SKIPPED_BYTES_MAX: u64 = 256 << 20;
 /// Replies are written in pieces of this length.
 const WRITTEN_BYTES_MAX: usize = 64 << 10;
 
+/// When a client is told that its stream of requests is drained. The client then closes the connection, and loses
+/// whatever it has not read of its scans and watches.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Drain {
+    /// After the last reply, because the client can continue on another node.
+    Prompt,
+    /// After [`ACKNOWLEDGEMENT_TIMEOUT`], because a scan or a watch may end with an error that the client must see.
+    Lingering,
+}
+
 /// A reply to a write is always sent if it is no longer than this.
 const SHORT_REPLY_BYTES: usize = 4 << 10;
 
@@ -72,7 +82,7 @@ pub(crate) struct Greeted {
     pub(crate) activity: Activity,
     pub(crate) send: SendStream,
     pub(crate) reader: FrameReader,
-    pub(crate) draining: watch::Receiver<bool>,
+    pub(crate) draining: watch::Receiver<Option<Drain>>,
     /// Ends when the client's certificate is revoked.
     pub(crate) revoked: BoxFuture<'static, String>,
 }
@@ -203,7 +213,7 @@ async fn serve_requests(
     send: SendStream,
     mut reader: FrameReader,
     first: Option<FirstEnvelope>,
-    mut draining: watch::Receiver<bool>,
+    mut draining: watch::Receiver<Option<Drain>>,
 ) {
     let replies = Arc::new(Replies { state: Mutex::default(), wake: Notify::new() });
     let writer = tokio::spawn(write_replies(shared.clone(), replies.clone(), send));
@@ -215,7 +225,7 @@ async fn serve_requests(
         let mut closing = FuturesUnordered::from_iter([async {
             tokio::select! {
                 biased;
-                _ = draining.wait_for(|is_draining| *is_draining) => SHUTTING_DOWN,
+                _ = draining.wait_for(Option::is_some) => SHUTTING_DOWN,
                 () = shared.activity.evicted() => EVICTED,
             }
         }]);
@@ -240,6 +250,9 @@ async fn serve_requests(
         Refusal::new(RefusalCode::Protocol, error.to_string()).close(&connection);
     }
     let Ok(Some(mut send)) = writer.await else { return };
+    if *draining.borrow() == Some(Drain::Lingering) {
+        let _closed = tokio::time::timeout(ACKNOWLEDGEMENT_TIMEOUT, connection.closed()).await;
+    }
     if let Some(reason) = drained {
         let mut out = BytesMut::new();
         put_frame(&mut out, kind::ERROR, DRAINED, &stream_error(ErrorCode::Unavailable, reason.to_owned()));
