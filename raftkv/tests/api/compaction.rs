@@ -396,6 +396,9 @@ async fn compaction_hardly_slows_writes() {
 }
 
 /// `RAFTKV_REVISIONS` and `RAFTKV_NODES` set the size.
+///
+/// The host of a virtual machine must be idle too. After a failure, check the steal time (`st` in `vmstat`) during
+/// the compaction: a few seconds in which the host takes the processors decide the 99th percentile.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: make test-long"]
 async fn a_large_compaction_hardly_slows_writes_and_gives_the_space_back() {
