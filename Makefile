@@ -33,7 +33,7 @@ BOOT := --locked --release --manifest-path boot/Cargo.toml --target-dir $(BOOT_T
 IS_X86_64 := $(filter x86_64,$(shell uname -m))
 
 .PHONY: $(RELEASE_TARGETS) help setup toolchain packaging build-dev demo boot boot-demo boot-run boot-check \
-	test test-tools test-all test-page test-metrics test-runbooks mutants fuzz lint check check-api \
+	test test-tools test-all test-page test-metrics test-runbooks mutants fuzz lint check \
 	check-advisories check-macos book chart fmt clean
 
 ##@ Start here
@@ -94,9 +94,9 @@ lint: toolchain ## Check formatting, lints, rustdoc, dependencies, scripts and w
 	cargo fmt --all --check
 	shellcheck .ci/run scripts/{chart,check-macos,check-packages,check-programs,demo-tour,fuzz,image,licenses,optimize,package,setup} \
 		scripts/{test,test-conformance,test-judge,test-robustness} testbed/world/guest/{init,install}
-	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache --target-version py315 --config 'src = []' scripts/bench-faults scripts/check-api scripts/manual docs/examples raftkv/tests/deployment/containers raftkv/tests/ecosystem
+	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache --target-version py315 --config 'src = []' scripts/bench-faults scripts/manual docs/examples raftkv/tests/deployment/containers raftkv/tests/ecosystem
 	$(TOOLS)/python-lints/bin/mypy --strict --scripts-are-modules --cache-dir /dev/null --python-executable $(TOOLS)/python-library/bin/python \
-		scripts/bench-faults scripts/check-api scripts/manual docs/examples
+		scripts/bench-faults scripts/manual docs/examples
 	$(TOOLS)/actionlint/bin/actionlint .github/workflows/*.yml
 	$(TOOLS)/cargo-deny/bin/cargo-deny --locked check licenses bans sources
 	cargo clippy $(LINTED) --all-targets --features raftkv-fuzz/libfuzzer -- -D warnings
@@ -108,10 +108,6 @@ instructions: setup ## Fail if a hot path needs over 10 % more instructions than
 
 record-instructions: setup ## Accept the current instruction counts
 	cargo bench --locked --workspace --bench instructions -- --record
-
-check-api: toolchain ## Check that the Rust API is compatible with each release (10 min at first)
-	@scripts/setup api
-	scripts/check-api
 
 check-advisories: ## Check the dependencies for security advisories (needs the internet)
 	@scripts/setup advisories

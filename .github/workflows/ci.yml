@@ -64,7 +64,6 @@ jobs:
       - run: make check
       - run: make test
       - run: make test-tools
-      - run: make check-api
       - run: make check-packages
 
   macos:

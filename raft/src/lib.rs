@@ -26,8 +26,6 @@ extern crate alloc;
 mod actions;
 mod candidate;
 mod change;
-#[cfg_attr(clippy, deprecated = "only released programs may use this")]
-mod compat;
 mod config;
 mod configuration;
 mod election;
@@ -57,9 +55,6 @@ pub use actions::{
     Actions, ChangeError, Changed, DropReason, FetchSnapshot, InstallSnapshot, Load, Persist, ProposeError, ReadReady,
     Send, TransferError,
 };
-#[doc(hidden)]
-#[allow(deprecated, reason = "the released path")]
-pub use compat::Marks;
 #[doc(hidden)]
 pub use config::Timing;
 pub use config::{Config, Restored};

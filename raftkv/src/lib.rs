@@ -21,16 +21,11 @@
 //! | talk to a cluster | the crate `raftkv-client`, which is also available as [`client`] |
 //! | embed a node | [`Node`], [`Configuration`] and [`Observer`], and [`provision`] to create its files |
 //! | build another replicated system | the crate `raftkv-raft`, which has no I/O |
-//!
-//! [`Server`], [`Config`], [`Settings`], [`FatalError`] and the modules of the node's parts, such as
-//! [`driver`], are kept for programs that were written against version 0.1.
 
 #![forbid(unsafe_code)]
 
 mod api;
 mod clock;
-#[cfg_attr(clippy, deprecated = "only released programs may use this")]
-mod compat;
 pub mod config;
 mod launch;
 mod log_output;
@@ -42,8 +37,6 @@ mod server;
 mod service;
 
 pub use client;
-#[allow(deprecated, reason = "the released paths")]
-pub use compat::root::*;
 pub use config::{ConfigError, Configuration};
 pub use launch::ports;
 pub use node::observer::{NoObserver, Observer};

@@ -6,8 +6,7 @@
 //! virtual time. Both run this same code, as `quinn` and its tests both run `quinn-proto`.
 //!
 //! Programs do not need this crate: the client is in `raftkv-client`, the embedded node in `raftkv`,
-//! and the Raft core in `raftkv-raft`. The modules that are documented here are kept for programs that
-//! were written against version 0.1.
+//! and the Raft core in `raftkv-raft`. This crate's API may change in any release.
 //!
 //! Each of these folders imports only the folders above it.
 //!
@@ -26,8 +25,6 @@
 #![allow(clippy::exhaustive_enums, clippy::exhaustive_structs, reason = "all items are released or internal")]
 
 mod cluster;
-#[cfg_attr(clippy, deprecated = "only released programs may use this")]
-mod compat;
 mod consensus;
 mod disk;
 mod errors;
@@ -35,9 +32,6 @@ mod gate;
 mod maintenance;
 mod serving;
 mod startup;
-
-#[allow(deprecated, reason = "the released paths")]
-pub use compat::*;
 
 /// What the other crates of raftkv need, but users do not. It may change in any release.
 #[doc(hidden)]

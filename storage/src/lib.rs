@@ -3,17 +3,12 @@
 
 #![forbid(unsafe_code)]
 
-#[cfg_attr(clippy, deprecated = "only released programs may use this")]
-mod compat;
 mod durable;
 mod format;
 pub mod identity;
 mod payload;
 pub mod state;
 pub mod wal;
-
-#[allow(deprecated, reason = "the released path")]
-pub use compat::command;
 
 /// What the other crates of raftkv need, but users do not. It may change in any release.
 #[doc(hidden)]

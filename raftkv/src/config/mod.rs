@@ -19,8 +19,6 @@ mod resources;
 mod sections;
 pub(crate) mod volume;
 
-#[allow(deprecated, reason = "the released paths")]
-pub use crate::compat::config::{Config, Settings};
 pub use access_log::AccessLogConfig;
 pub use api::ApiConfig;
 pub(crate) use api::api_name;

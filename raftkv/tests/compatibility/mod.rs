@@ -1,6 +1,5 @@
-//! Tests that the data, the programs and the Rust API of released versions keep working.
+//! Tests that the data and the programs of released versions keep working.
 
 mod released;
-mod released_api;
 mod released_programs;
 mod upgrade;

@@ -86,8 +86,7 @@ fn imports_between_sibling_folders(root: &Path) -> Imports {
         for target in named_paths(&module, &fs::read_to_string(&file).unwrap()) {
             let Some(fork) = module.iter().zip(&target).position(|(own, other)| own != other) else { continue };
             let (from, to) = (&module[..=fork], &target[..=fork]);
-            // A module re-exports the items of `compat` that were released in it.
-            if is_folder(from) && is_folder(to) && to != ["compat"] {
+            if is_folder(from) && is_folder(to) {
                 imports.entry(from.to_vec()).or_default().insert(to.to_vec(), relative.clone());
             }
         }
@@ -156,8 +155,7 @@ fn no_folder_is_a_long_flat_list() {
 #[test]
 fn the_server_uses_the_client_only_for_embedding_and_commands() {
     let root = source_root("raftkv");
-    let is_exempt =
-        |file: &Path| ["commands", "compat", "server/mod.rs"].iter().any(|path| file.starts_with(root.join(path)));
+    let is_exempt = |file: &Path| ["commands", "server/mod.rs"].iter().any(|path| file.starts_with(root.join(path)));
     let uses_client = |file: &Path| {
         let source = fs::read_to_string(file).unwrap();
         source.match_indices("client::").any(|(start, _)| !source[..start].ends_with([':', '_']))

@@ -81,6 +81,3 @@ pub use tables::access::{Access, Denied, OWN_KEYS, ROOT, Right};
 pub use tables::layout::{KeyValue, LayoutError};
 pub use tables::lease::LeaseStatus;
 pub use work::{Tally, Work};
-
-#[allow(deprecated, reason = "the released paths")]
-pub use crate::compat::state::*;
