@@ -50,7 +50,6 @@ impl Recipients {
     }
 
     /// Like [`encrypt`](Recipients::encrypt), and leaves the lineage readable without a key.
-    #[doc(hidden)]
     pub fn encrypt_with_lineage<W: Write>(&self, lineage: Lineage, out: W) -> io::Result<Encrypted<W>> {
         let mut others = self.0.iter().map(|recipient| &**recipient);
         let first = others.next().map(|recipient| Labelled { recipient, lineage });

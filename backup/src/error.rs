@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 /// The reason why a snapshot file cannot be read. The caller adds the file name to the message.
 #[derive(Debug, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ReadError {
     /// Reading failed.
     #[error("{0}")]

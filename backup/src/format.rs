@@ -17,7 +17,6 @@ pub(crate) const CHECKSUM_BYTES: usize = 16;
 
 /// Describes the state in a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Contents {
     /// The cluster.
     pub cluster: String,
@@ -47,7 +46,6 @@ pub struct Contents {
 
 /// One file of the state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct StateFile {
     /// The file name, without a directory.
     pub name: String,
@@ -128,7 +126,6 @@ impl Header {
     }
 
     /// The history that the state belongs to.
-    #[doc(hidden)]
     #[must_use]
     pub fn lineage(&self) -> Lineage {
         self.lineage

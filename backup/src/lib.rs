@@ -18,19 +18,14 @@ mod lineage;
 mod reader;
 mod source;
 
+pub use changes::{SEALED_BYTES_MAX, seal, unseal};
 pub use encryption::{Encrypted, Recipients};
 pub use error::ReadError;
+pub use etcd::{
+    EtcdAccess, EtcdChange, EtcdChanges, EtcdError, EtcdLease, EtcdLocation, EtcdPermission, EtcdSnapshot, EtcdUser,
+};
+pub use etcd_trailer::EtcdTrailer;
 pub use format::{Contents, Header, StateFile};
+pub use lineage::Lineage;
 pub use reader::Reader;
 pub use source::Source;
-
-/// What the other crates of raftkv need, but users do not. It may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::changes::{SEALED_BYTES_MAX, seal, unseal};
-    pub use crate::etcd::{
-        EtcdAccess, EtcdChange, EtcdChanges, EtcdError, EtcdLease, EtcdLocation, EtcdPermission, EtcdSnapshot, EtcdUser,
-    };
-    pub use crate::etcd_trailer::EtcdTrailer;
-    pub use crate::lineage::Lineage;
-}

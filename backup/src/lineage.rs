@@ -9,7 +9,6 @@ use std::io::{BufRead, BufReader, Read};
 
 /// Identifies a history and its origin. The ID zero stands for any history from before format 8.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct Lineage {
     /// The ID of the history.
     pub id: u64,

@@ -39,7 +39,6 @@ impl Reader {
     ///
     /// # Errors
     /// When the header cannot be read.
-    #[doc(hidden)]
     pub fn of(input: impl Read + 'static, identity: Option<&Path>) -> Result<Reader, ReadError> {
         let mut input = encryption::decrypted(BufReader::new(input), identity)?;
         let header = Header::read(&mut input)?;

@@ -27,7 +27,6 @@ impl Source {
     }
 
     /// Like [`new`](Source::new), and records which history the state belongs to.
-    #[doc(hidden)]
     pub fn with_lineage(folder: &Path, lineage: Lineage, contents: Contents) -> io::Result<Source> {
         let (mut files, mut ends) = (Vec::new(), Vec::new());
         for entry in fs::read_dir(folder)? {

@@ -12,7 +12,7 @@ use criterion::{BatchSize, Criterion, Throughput, criterion_group};
 use raft::{Entry, EntryKind, LogIndex, Membership, NodeId, Term};
 use std::hint::black_box;
 use std::time::Duration;
-use storage::internal::{BatchEncoder, Command, Put};
+use storage::payload::{BatchEncoder, Command, Put};
 use storage::state::{Bootstrap, RocksEngine, RocksOptions, ScanOptions, StateMachine};
 
 const VALUE: [u8; 300] = [b'v'; 300];

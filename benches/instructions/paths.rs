@@ -7,7 +7,7 @@ use raft::{
 };
 use std::hint::black_box;
 use std::path::Path;
-use storage::internal::{BatchEncoder, Command, KeyRange, Put};
+use storage::payload::{BatchEncoder, Command, KeyRange, Put};
 use storage::state::{Bootstrap, RocksEngine, RocksOptions, StateMachine};
 use storage::wal::{LogConfig, LogStore, LogWrite, SegmentedLog};
 

@@ -165,7 +165,6 @@ fn check_endpoint(endpoint: &str) -> Result<(), BuildError> {
 
 /// Why a client could not be built. Each message says what to set.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum BuildError {
     /// No endpoint was given.
     #[error("no endpoint: give the client address of at least one node, host:port")]

@@ -16,17 +16,16 @@ use crate::routing::policy::{self, Failure, Purpose, judge};
 use crate::routing::route::Route;
 use crate::routing::writing::SharedSession;
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
-use protocol::internal::header;
-use protocol::kv::Watch;
-use protocol::kv::{Delete, Get, Level, Put, Scan};
+use protocol::kv::{Delete, Get, Level, Put, Scan, Watch, header};
+use protocol::proto::client as wire;
+use protocol::{CallError, Request, Response};
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
-use transport::proto::client as wire;
-use transport::{CallError, ConnectError, Credentials, Request, Response, ScanError};
+use transport::{ConnectError, Credentials, ScanError};
 
 /// The delay before a client first fetches the member list. A program that sends only one request
 /// does not need the list.

@@ -2,15 +2,14 @@
 
 use crate::admin::member::MemberChange;
 use protocol::ErrorReason;
-use protocol::internal::session::OpenRefusal;
 use protocol::kv::KeyValue;
 use protocol::proto::client::ErrorCode;
+use protocol::session::OpenRefusal;
 use std::fmt;
 use std::time::Duration;
 
 /// The part of a request that exceeds a limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Part {
     /// The key.
     Key,
@@ -36,7 +35,6 @@ impl fmt::Display for Part {
 /// For a write, every error but [`Error::OutcomeUnknown`] and [`Error::AnswerForgotten`] means that
 /// it was certainly not applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Error {
     /// No node accepted the request before the deadline: no node responds, there is no leader, or
     /// the nodes are overloaded.
@@ -109,7 +107,7 @@ pub enum Error {
         bytes_max: u64,
     },
     /// The write's condition did not hold; nothing was written.
-    #[error("{}", protocol::internal::condition_failed(existing.as_deref()))]
+    #[error("{}", protocol::kv::condition_failed(existing.as_deref()))]
     PreconditionFailed {
         /// The node that responded.
         endpoint: String,

@@ -4,7 +4,7 @@
 //! connection. This file is the only place that recognizes those texts.
 
 use crate::Error;
-use pki::internal::revocation::ASK_FOR_CERTIFICATE;
+use pki::revocation::ASK_FOR_CERTIFICATE;
 
 /// The start of the error for an invitation none of whose addresses responds.
 pub(crate) const NO_NODE_RESPONDS: &str = "no node responds";

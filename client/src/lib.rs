@@ -81,18 +81,22 @@
 //! A watch buffers two batches of events. A node accepts 1,024 watches per connection. For more
 //! watches, use more connections ([`Builder::connections`]).
 
-mod admin;
+#[doc(hidden)]
+pub mod admin;
+pub mod audit;
 mod builder;
 mod client;
 mod coordination;
 mod error;
 mod error_cause;
-mod hang_up;
-mod kv;
-mod routing;
+#[doc(hidden)]
+pub mod hang_up;
+#[doc(hidden)]
+pub mod kv;
+#[doc(hidden)]
+pub mod routing;
 
 pub use admin::access::{AccessChange, AccessError, AccessStatus, Permission, Role, User};
-pub use admin::audit;
 pub use admin::member::{MemberChange, MemberEdit, NewMember, Quorum};
 pub use admin::status::{Member, MemberStatus, Status};
 pub use builder::{BuildError, Builder, CONNECTIONS_MAX, TIMEOUT_DEFAULT};
@@ -101,9 +105,12 @@ pub use coordination::election::{Elected, Election, ElectionError, Leadership, O
 pub use coordination::lease::{GrantedLease, Lease, LeaseInfo, LeaseList, LeaseLoss, NewLease, RevokedLease};
 pub use coordination::lock::{LOCK_TTL_DEFAULT, Lock, LockError, LockGuard};
 pub use error::{Error, Part};
+#[doc(hidden)]
+pub use error_cause::ConnectionCause;
 pub use kv::outcome::{DeleteOutcome, Found, PutOutcome};
 pub use kv::scan::{ScanStream, ScanSummary};
 pub use kv::watch::{WatchBatch, WatchStream};
+pub use pki::CredentialsError;
 pub use pki::{CertificateAuthority, NodeConfig, NodeDirectoryError, check_absent, clean_up, describe_holder};
 /// Checks receipts, checkpoints and votes, without a cluster.
 pub use proof;
@@ -113,39 +120,4 @@ pub use protocol::kv::{
     TransactionOutcome, ValueCompare, Watch, WatchEvent,
 };
 pub use routing::directory::ENDPOINTS_MAX;
-pub use transport::{CALLS_MAX, CredentialPaths, Credentials, CredentialsError};
-
-/// What the other crates of raftkv need, but users do not. It may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::admin::invitation;
-    pub use crate::admin::renewal;
-    pub use crate::admin::snapshot;
-    pub use crate::error_cause::ConnectionCause;
-    pub use crate::kv::{own_keys, position, rollback};
-    pub use crate::routing::clock;
-    pub use crate::routing::directory;
-    pub use crate::routing::policy;
-    pub use crate::routing::route;
-    pub use pki::internal::atomic_file;
-    pub use pki::internal::authority_directory;
-    pub use pki::internal::small_file;
-    pub use pki::internal::{may_sign, revocation, revocation_list};
-    pub use pki::token;
-    pub use protocol::ErrorReason;
-    pub use protocol::internal::formats;
-    pub use protocol::internal::health;
-    pub use protocol::internal::session;
-    pub use protocol::internal::settings;
-    pub use protocol::internal::{access_limits, migration, successor};
-    pub use transport::NewFolder;
-    pub use transport::internal::{check_link, end_tunnels, look_up};
-
-    pub mod admin {
-        pub use crate::admin::*;
-    }
-
-    pub mod hang_up {
-        pub use crate::hang_up::*;
-    }
-}
+pub use transport::{CALLS_MAX, CredentialPaths, Credentials};

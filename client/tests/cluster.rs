@@ -3,16 +3,15 @@
 
 use crate::common::{Answer, Cluster, DEADLINE, SHORT, Script, credentials, header, silent_address};
 use client::{Error, Get, Level, Part, Put, Range, Scan};
+use pki::{Identity, LEAF_VALIDITY, Validity};
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
 use raft::NodeId;
 use raftkv_client as client;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use transport::proto::client as wire;
-use transport::{
-    ClientLimits, ClientListener, ClientService, Identity, LEAF_VALIDITY, Request, Responder, Response, ScanResponder,
-    Validity,
-};
+use transport::{ClientLimits, ClientListener, ClientService, Responder, ScanResponder};
 use wire::ErrorCode;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

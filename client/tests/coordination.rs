@@ -4,12 +4,12 @@
 use crate::common::{Answer, Cluster, DEADLINE, Decide, Jumps, SHORT, Script, header, success};
 use client::{Compare, Election, Level, Lock, LockError, Operation, OperationOutcome, Put, Range, Scan, Transaction};
 use client::{Error, LeaseLoss};
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
 use raftkv_client as client;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
-use transport::proto::client as wire;
-use transport::{Request, Response};
 use wire::ErrorCode;
 
 /// Short enough for a test to wait for, and long enough that a busy machine keeps the lease alive.

@@ -13,15 +13,15 @@
 //! - the cluster never has to cache more responses for a session than the window allows.
 
 use client::Error;
-use client::internal::directory::{Address, Directory};
-use client::internal::policy::{Failure, Purpose, judge};
-use client::internal::route::Route;
-use client::internal::session::{Number, Sessions, Standing};
 use proptest::prelude::*;
+use protocol::proto::client as wire;
+use protocol::session::{Number, Sessions, Standing};
 use raftkv_client as client;
+use raftkv_client::routing::directory::{Address, Directory};
+use raftkv_client::routing::policy::{Failure, Purpose, judge};
+use raftkv_client::routing::route::Route;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
-use transport::proto::client as wire;
 use wire::{ErrorCode, SessionCall};
 
 const WINDOW: usize = 4;

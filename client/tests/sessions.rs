@@ -3,9 +3,9 @@
 
 use crate::common::{Answer, Cluster, DEADLINE, Jumps, Opening, SHORT, Script};
 use client::{Delete, Error, Put};
+use protocol::proto::client as wire;
 use raftkv_client as client;
 use std::sync::atomic::Ordering;
-use transport::proto::client as wire;
 use wire::ErrorCode;
 
 /// The session's ID is not fixed, because a client that gets no timely response opens a session at the other node.
@@ -70,7 +70,7 @@ async fn more_writes_than_the_window_has_room_for_wait_their_turn() {
     let (address, script) = cluster.start(Script::default());
     let client = cluster.client(&[&address], DEADLINE);
     let mut writes = tokio::task::JoinSet::new();
-    let many = client::internal::session::WINDOW as u64 * 2;
+    let many = protocol::session::WINDOW as u64 * 2;
     for _ in 0..many {
         let client = client.clone();
         writes.spawn(async move { client.put(("k", "v")).await });
@@ -80,7 +80,7 @@ async fn more_writes_than_the_window_has_room_for_wait_their_turn() {
     assert_eq!(numbers.len() as u64, many);
     for (_, sequence, oldest) in numbers {
         assert!(
-            sequence - oldest < client::internal::session::WINDOW as u64,
+            sequence - oldest < protocol::session::WINDOW as u64,
             "number {sequence} came with {oldest} as the oldest"
         );
     }

@@ -3,14 +3,14 @@
 use crate::common::{Cluster, Script, header};
 use bytes::Bytes;
 use client::{Range, Scan};
+use protocol::Response;
+use protocol::proto::client as wire;
 use raftkv_client as client;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
-use transport::Response;
-use transport::proto::client as wire;
 
 const TIMEOUT: Duration = Duration::from_secs(9);
 const VALUE_BYTES: usize = 700_000;

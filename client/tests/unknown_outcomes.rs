@@ -2,13 +2,14 @@
 //! earlier attempt.
 
 use crate::common::{Answer, Cluster, DEADLINE, Script};
-use client::internal::admin::control::{Empty, Revocation, request::Kind};
-use client::internal::admin::operations::{self, LogLevel, LogLevelChange};
 use client::{Client, Error};
+use protocol::Response;
+use protocol::proto::client as wire;
+use protocol::proto::control::request::Kind;
+use protocol::proto::control::{Empty, Revocation};
+use protocol::proto::operations::{self, LogLevel, LogLevelChange};
 use raftkv_client as client;
 use std::time::Duration;
-use transport::Response;
-use transport::proto::client as wire;
 use wire::ErrorCode;
 
 fn leader(answers: impl IntoIterator<Item = Answer>, timeout: Duration) -> (Cluster, Client) {

@@ -2,16 +2,18 @@
 //! from which revision the client resumes a watch, and which errors end it.
 
 use client::{Client, Error, Range, Scan, Watch, WatchEvent};
+use pki::{Authority, ClusterId, Identity, LEAF_VALIDITY, Validity};
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
 use raft::NodeId;
 use raftkv_client as client;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use transport::proto::client as wire;
 use transport::{
-    AnswerClosed, Authority, ClientLimits, ClientListener, ClientService, ClusterId, Credentials, EncodedWatchEvent,
-    Identity, LEAF_VALIDITY, Request, Responder, Response, ScanResponder, Validity, WatchResponder,
+    AnswerClosed, ClientLimits, ClientListener, ClientService, Credentials, EncodedWatchEvent, Responder,
+    ScanResponder, WatchResponder,
 };
 use wire::ErrorCode;
 

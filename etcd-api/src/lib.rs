@@ -8,8 +8,6 @@
     missing_docs,
     clippy::all,
     clippy::allow_attributes_without_reason,
-    clippy::exhaustive_enums,
-    clippy::exhaustive_structs,
     clippy::wildcard_enum_match_arm,
     reason = "nearly everything here is generated"
 )]

@@ -3,7 +3,7 @@
 use crate::frames;
 use crate::state::{State, TIME_MS};
 use bytes::Bytes;
-use storage::internal::{
+use storage::payload::{
     AccessChange, AccessRow, BatchDecoder, BatchEncoder, BatchItem, Command, EncodedCommand, EndedCredentials,
     Permission, Role, User,
 };

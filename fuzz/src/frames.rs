@@ -3,16 +3,16 @@
 use crate::state::{State, TIME_MS};
 use bytes::Bytes;
 use prost::Message as _;
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
 use raft::{Body, Entry, EntryKind, LogIndex, LogPosition, Message, Term};
-use replica::internal::access::{Permissions, Requester};
-use replica::internal::driver::WriteOutcome;
-use replica::internal::requests::{Query, RequestLimits, Write, write_reply};
-use storage::internal::{BatchEncoder, Outcome};
-use transport::internal::fuzzing::{Decoded, decode, encode};
-use transport::proto::client as wire;
-use transport::{
-    ENVELOPE_BYTES, FRAME_VERSION, Request, Response, count_transaction_parts, decode_message, encode_message,
-};
+use replica::consensus::driver::WriteOutcome;
+use replica::serving::access::{Permissions, Requester};
+use replica::serving::requests::{Query, RequestLimits, Write, write_reply};
+use storage::payload::BatchEncoder;
+use storage::state::Outcome;
+use transport::fuzzing::{Decoded, decode, encode};
+use transport::{ENVELOPE_BYTES, FRAME_VERSION, count_transaction_parts, decode_message, encode_message};
 
 const LIMITS: RequestLimits = RequestLimits {
     key_bytes_max: 64,

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use raft::{Entry, EntryKind, Membership, NodeId, Term};
-use storage::internal::{BatchEncoder, Command, LeaseBinding, LeaseLimits, Outcome, Put};
-use storage::state::{Bootstrap, MemoryEngine, STATE_FORMAT, StateMachine};
+use storage::format::STATE_FORMAT;
+use storage::payload::{BatchEncoder, Command, LeaseBinding, LeaseLimits, Put};
+use storage::state::{Bootstrap, MemoryEngine, Outcome, StateMachine};
 
 /// The cluster time in the prepared state.
 pub(crate) const TIME_MS: u64 = 1_800_000_000_000;

@@ -1,7 +1,7 @@
 //! Transactions in two formats: the JSON that the HTTP API and `raftkv-cli txn` read, and the CLI's
 //! text form.
 
-use client::internal::formats::{parse_operation, parse_transaction};
+use protocol::formats::{parse_operation, parse_transaction};
 
 /// Checks that the API and the CLI agree on JSON, and that an error names a position in the input
 /// without repeating control characters from it.

@@ -5,7 +5,6 @@
 //! arrival rate, which would show the queueing delay at a given load.
 
 #![forbid(unsafe_code)]
-#![doc(hidden)]
 
 mod timings;
 

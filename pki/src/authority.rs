@@ -39,7 +39,6 @@ const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 /// A certificate with its private key, both in PEM. The key is PKCS#8. Write it only to a file that
 /// nobody but its owner can read.
 #[derive(Clone)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct IssuedCertificate {
     /// The certificate.
     pub certificate_pem: String,
@@ -55,7 +54,6 @@ impl std::fmt::Debug for IssuedCertificate {
 
 /// The period in which a certificate is valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Validity {
     /// Not valid before this time.
     pub from: SystemTime,
@@ -74,7 +72,6 @@ impl Validity {
 
 /// The holder of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Holder {
     /// A node, for both ends of a connection.
     Node(NodeId),
@@ -218,7 +215,6 @@ impl Authority {
     ///
     /// # Errors
     /// The same as for `certify`.
-    #[doc(hidden)]
     pub fn renew(&self, holder: &Holder, old: &Certificate, validity: Validity) -> Result<String, PkiError> {
         self.certify_as_of(holder, old.key(), validity, issue_time::of(&old.parsed()))
     }
@@ -331,7 +327,6 @@ fn authority_cluster(certificate: &Certificate, key: &PrivateKey) -> Result<Clus
 
 /// Why a certificate could not be issued, or an authority could not be loaded.
 #[derive(Debug, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum PkiError {
     /// The authority's key is not a private key in PEM.
     #[error("the authority's key is not a PKCS#8 private key in PEM; if it is encrypted, decrypt it first")]

@@ -17,7 +17,6 @@ use x509_parser::x509::X509Version;
 
 /// Whether a certificate in DER may sign other certificates. `webpki` assumes that of every trusted
 /// certificate. As in etcd, a certificate of version 1 may sign, because it cannot say otherwise.
-#[doc(hidden)]
 #[must_use]
 pub fn may_sign(der: &[u8]) -> bool {
     X509Certificate::from_der(der).is_ok_and(|(_, certificate)| {
@@ -110,7 +109,6 @@ impl Certificate {
 
     /// Returns whether the signer is not an authority or issuer of raftkv, judged by its name. Use this only to
     /// choose advice or a way of renewal, never to decide on trust.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_from_outside_ca(&self) -> bool {
         let parsed = self.parsed();
@@ -139,7 +137,7 @@ impl Certificate {
         self.key.has_signed(&[ORDER_CONTEXT, order].concat(), signature)
     }
 
-    #[doc(hidden)]
+    /// The certificate in its DER encoding.
     #[must_use]
     pub fn der(&self) -> &CertificateDer<'static> {
         &self.der

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 /// Why credentials cannot be used. Each message names the file and the next step.
 #[derive(Debug, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum CredentialsError {
     /// The file does not exist.
     #[error("{}: no such file; check the path", path.display())]
@@ -96,7 +95,7 @@ fn after_expiry(path: &Path) -> String {
 
 /// The variants are released and cannot get a field for this, so the advice looks at the file again.
 fn is_from_outside_ca(path: &Path) -> bool {
-    let text = crate::internal::small_file::read_to_string(path).unwrap_or_default();
+    let text = crate::small_file::read_to_string(path).unwrap_or_default();
     Certificate::first(&text).is_some_and(|certificate| certificate.is_from_outside_ca())
 }
 
@@ -121,5 +120,5 @@ fn folder_of(path: &Path) -> &Path {
 }
 
 fn next_step(cause: &std::io::Error) -> &'static str {
-    if crate::internal::small_file::is_too_large(cause) { "check the path" } else { "check its owner and mode" }
+    if crate::small_file::is_too_large(cause) { "check the path" } else { "check its owner and mode" }
 }

@@ -57,7 +57,6 @@ impl FromStr for ClusterId {
 
 /// The role that a certificate gives its holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Role {
     /// A member of the cluster. Serves clients and talks to other nodes.
     Node,
@@ -76,7 +75,6 @@ impl fmt::Display for Role {
 
 /// The node or client within the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Subject {
     /// The node with this ID.
     Node(NodeId),
@@ -86,7 +84,6 @@ pub enum Subject {
 
 /// A complete identity, as in a certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Identity {
     /// The cluster.
     pub cluster: ClusterId,
@@ -195,7 +192,6 @@ fn is_name(name: &str) -> bool {
 
 /// Why a text or certificate has no valid identity.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum IdentityError {
     /// Not a valid cluster name.
     #[error("\"{name}\" is not a cluster name: use 1 to 63 characters of a-z, 0-9 and -")]

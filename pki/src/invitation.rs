@@ -24,7 +24,6 @@ pub fn key_of(id: &str) -> Bytes {
 
 /// An invitation as the store keeps it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct InvitationRow {
     /// The token, whose name is the name of the new member or user.
     #[serde(flatten)]
@@ -42,7 +41,6 @@ pub struct InvitationRow {
 
 /// The member that an invitation adds.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct InvitedMember {
     /// The member's client and peer addresses, or `None` if the member supplies them when it joins.
     pub addresses: Option<(String, String)>,

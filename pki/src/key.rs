@@ -13,7 +13,6 @@ use x509_parser::prelude::FromDer;
 
 /// The algorithm of new keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Algorithm {
     /// ECDSA on the curve P-256, which every TLS library supports.
     #[default]

@@ -12,44 +12,26 @@ mod credentials_error;
 mod crypto;
 mod files;
 mod identity;
-mod invitation;
+pub mod invitation;
 mod issue_time;
 mod key;
 mod lifetime;
 mod process_description;
-mod revocation;
-mod revocation_list;
+pub mod revocation;
+pub mod revocation_list;
 pub mod token;
 
 pub use authority::{
     AUTHORITY_VALIDITY, Authority, BACKDATED_BY, Holder, IssuedCertificate, LEAF_VALIDITY, PkiError, Validity,
 };
-pub use certificate::Certificate;
+pub use certificate::{Certificate, may_sign};
 pub use credentials_error::CredentialsError;
+pub use crypto::{provider, without_bom};
 pub use files::new_directory::{NewDirectory, UNFINISHED};
 pub use files::new_folder::NewFolder;
 pub use files::node_directory::{CertificateAuthority, NodeConfig, NodeDirectoryError, check_absent, clean_up};
+pub use files::{atomic_file, authority_directory, small_file};
 pub use identity::{ClusterId, Identity, IdentityError, NAME_BYTES_MAX, Role, Subject};
 pub use key::{Algorithm, PrivateKey, PublicKey};
+pub use lifetime::{WARNING_PERIOD, lifetime};
 pub use process_description::describe_holder;
-
-/// What the other crates of raftkv need, but users do not. It may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::certificate::may_sign;
-    pub use crate::crypto::{provider, without_bom};
-    pub use crate::files::{atomic_file, authority_directory, small_file};
-    pub use crate::lifetime::{WARNING_PERIOD, lifetime};
-
-    pub mod invitation {
-        pub use crate::invitation::*;
-    }
-
-    pub mod revocation {
-        pub use crate::revocation::*;
-    }
-
-    pub mod revocation_list {
-        pub use crate::revocation_list::*;
-    }
-}

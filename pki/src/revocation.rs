@@ -28,7 +28,6 @@ pub const ID_DIGITS: usize = 16;
 
 /// The parts of a client certificate that a revocation can refer to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct ClientCertificate {
     /// The beginning of the SHA-256 of the public key. A hash of the whole certificate would not do,
     /// because anybody can turn an ECDSA signature into a second valid signature.

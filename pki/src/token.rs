@@ -21,7 +21,6 @@ const SECRET_BYTES: usize = 32;
 
 /// A token as the store keeps it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct TokenRow {
     /// A name that describes the token's purpose.
     pub name: String,
@@ -80,14 +79,12 @@ impl TokenRow {
     }
 
     /// Restricts the token to metrics and health. [`is_of`](TokenRow::is_of) rejects it afterwards.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_metrics(self) -> TokenRow {
         TokenRow { sha256: format!("{METRICS_MARK}{}", self.sha256), ..self }
     }
 
     /// Returns the row without the restriction of [`for_metrics`](TokenRow::for_metrics), if it has that.
-    #[doc(hidden)]
     #[must_use]
     pub fn as_metrics_token(&self) -> Option<TokenRow> {
         Some(TokenRow { sha256: self.sha256.strip_prefix(METRICS_MARK)?.to_owned(), ..self.clone() })

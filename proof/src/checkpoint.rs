@@ -13,7 +13,6 @@ const SIGNATURE_PREFIX: &str = "\u{2014} ";
 
 /// The size and root of a cluster's tree, with signatures.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Checkpoint {
     /// The cluster's name.
     pub cluster: String,
@@ -27,7 +26,6 @@ pub struct Checkpoint {
 
 /// One signature line.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Cosignature {
     /// The name of the key.
     #[prost(string, tag = "1")]
@@ -39,7 +37,6 @@ pub struct Cosignature {
 
 /// A voter whose signature is valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Signer {
     /// The voter.
     pub node: u64,

@@ -10,7 +10,6 @@ const ENDORSEMENT_PREFIX: &str = "raftkv endorsement 1\n";
 
 /// A member and its public key.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct MemberKey {
     /// The member's node ID.
     #[prost(uint64, tag = "1")]
@@ -22,7 +21,6 @@ pub struct MemberKey {
 
 /// The voters of a committed membership, with their keys.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct KeySet {
     /// These voters sign trees with more leaves than this, until the next set takes over.
     #[prost(uint64, tag = "1")]
@@ -40,7 +38,6 @@ pub struct KeySet {
 
 /// One member's part of an [`Endorsement`].
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct MemberSignature {
     /// The member's node ID.
     #[prost(uint64, tag = "1")]
@@ -52,7 +49,6 @@ pub struct MemberSignature {
 
 /// The signatures of a key set's voters for the next key set.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Endorsement {
     /// The signatures, in any order.
     #[prost(message, repeated, tag = "1")]

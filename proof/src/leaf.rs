@@ -20,7 +20,6 @@ const KIND_ATTESTATION: u8 = 4;
 
 /// The kind of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum EntryKind {
     /// Commands, or an audit record.
     Command = 1,
@@ -32,7 +31,6 @@ pub enum EntryKind {
 
 /// The statement that a key was given a value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Attestation {
     /// The key.
     pub key: Bytes,

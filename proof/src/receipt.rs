@@ -11,7 +11,6 @@ const MARK: &str = "c2sp.org/tlog-proof@v1";
 
 /// The proof that a cluster wrote a value to a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Receipt {
     /// The leaf with the attestation.
     pub leaf: Vec<u8>,

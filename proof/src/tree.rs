@@ -25,7 +25,6 @@ static EMPTY: LazyLock<Vec<Hash>> = LazyLock::new(|| {
 
 /// A complete subtree, whose first leaf is `index << height`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Subtree {
     /// The height, which is zero for a leaf.
     pub height: u32,

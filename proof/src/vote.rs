@@ -18,7 +18,6 @@ const COLLECTED_MAX: usize = 1024;
 
 /// The statement that a voter signs. A candidate also signs a vote for itself.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Vote {
     /// The cluster's name.
     #[prost(string, tag = "1")]
@@ -124,7 +123,6 @@ impl FromStr for SignedVote {
 
 /// The votes for a leader: the payload of the first entry of its term.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Certificate {
     /// The votes, each encoded with [`SignedVote::encode`].
     #[prost(bytes = "bytes", repeated, tag = "1")]
@@ -133,7 +131,6 @@ pub struct Certificate {
 
 /// An election, as the state machine found it in the log.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Election {
     /// The new term.
     #[prost(uint64, tag = "1")]
@@ -154,7 +151,6 @@ pub struct Election {
 
 /// The valid votes in a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Tally {
     /// The candidate with the most valid votes, or `None` if no vote is valid.
     pub leader: Option<u64>,
@@ -200,7 +196,6 @@ impl Election {
 
 /// Two votes of one voter in one term. A correct node never signs both (Raft §5.2).
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct DoubleVote(pub [SignedVote; 2]);
 
 impl DoubleVote {

@@ -3,9 +3,8 @@
 //! Each request has exactly one field, and the number of that field selects its schema. An older node
 //! does not know the number, and responds that it does not support the request.
 
-use crate::internal::operations;
-use crate::proto::admin;
 use crate::proto::client::{Error, ErrorCode};
+use crate::proto::{admin, operations};
 use bytes::Bytes;
 use prost::Message;
 use prost::encoding::decode_key;
@@ -17,7 +16,6 @@ pub const REQUEST_BYTES_MAX: usize = 128 << 10;
 
 /// A maintenance request.
 #[derive(Debug, Clone, PartialEq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum MaintenanceRequest {
     /// A request of `admin.proto`, with the field numbers 1 to 99.
     Admin(admin::Request),
@@ -106,7 +104,7 @@ impl operations::Times {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::internal::control;
+    use crate::proto::control;
 
     fn decode(request: &impl Message) -> Result<MaintenanceRequest, ErrorCode> {
         MaintenanceRequest::decode(request.encode_to_vec().into()).map_err(|error| error.code())

@@ -3,26 +3,25 @@
 /// The client protocol: `proto/client.proto`.
 pub mod client {
     #![allow(missing_docs, reason = "generated: the .proto file documents what a field means")]
-    #![allow(clippy::exhaustive_enums, clippy::exhaustive_structs, reason = "generated")]
     include!(concat!(env!("OUT_DIR"), "/raftkv.client.v1.rs"));
 }
 
 /// The peer protocol: `proto/peer.proto`.
 pub mod peer {
     #![allow(missing_docs, reason = "generated: the .proto file documents what a field means")]
-    #![allow(clippy::exhaustive_enums, clippy::exhaustive_structs, reason = "generated")]
     include!(concat!(env!("OUT_DIR"), "/raftkv.peer.v1.rs"));
 }
 
 /// Maintenance requests and enrolment.
 pub mod admin {
     #![allow(missing_docs, reason = "generated: the .proto file documents what a field means")]
-    #![allow(clippy::exhaustive_enums, clippy::exhaustive_structs, reason = "generated")]
     include!(concat!(env!("OUT_DIR"), "/raftkv.admin.v1.rs"));
 }
 
+pub use packages::{control::v1 as control, operations::v1 as operations, replica};
+
 /// The generated code finds the messages of another package through the path of that package.
-pub(crate) mod packages {
+mod packages {
     mod client {
         pub(super) use crate::proto::client as v1;
     }
@@ -31,7 +30,6 @@ pub(crate) mod packages {
         /// The messages of `proto/control.proto`.
         pub mod v1 {
             #![allow(missing_docs, reason = "generated: the .proto file documents what a field means")]
-            #![allow(clippy::exhaustive_enums, clippy::exhaustive_structs, reason = "generated")]
             include!(concat!(env!("OUT_DIR"), "/raftkv.control.v1.rs"));
         }
     }
@@ -40,7 +38,6 @@ pub(crate) mod packages {
         /// The messages of `proto/operations.proto`.
         pub mod v1 {
             #![allow(missing_docs, reason = "generated: the .proto file documents what a field means")]
-            #![allow(clippy::exhaustive_enums, clippy::exhaustive_structs, reason = "generated")]
             include!(concat!(env!("OUT_DIR"), "/raftkv.operations.v1.rs"));
         }
     }
@@ -48,7 +45,6 @@ pub(crate) mod packages {
     /// The messages of `proto/replica.proto`.
     pub mod replica {
         #![allow(missing_docs, reason = "generated: the .proto file documents what a field means")]
-        #![allow(clippy::exhaustive_enums, clippy::exhaustive_structs, reason = "generated")]
         include!(concat!(env!("OUT_DIR"), "/raftkv.replica.v1.rs"));
     }
 }

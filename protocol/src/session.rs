@@ -65,7 +65,6 @@ impl Number {
 
 /// The step that the next write needs before it is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum Standing {
     /// Take a number.
     Ready,
@@ -79,7 +78,6 @@ pub enum Standing {
 
 /// The reason why the cluster did not open a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum OpenRefusal {
     /// A member's software or the cluster's format is too old for sessions.
     Unsupported,

@@ -12,7 +12,6 @@ use alloc::vec::Vec;
 /// message that must not leave before a write is durable is not in `send` yet. The core holds it
 /// back until [`Event::Durable`](crate::Event::Durable).
 #[derive(Debug, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Actions {
     /// Write this to the log and make it durable, then report
     /// [`Event::Durable`](crate::Event::Durable). Writes must be carried out in the order in which
@@ -109,7 +108,6 @@ impl Actions {
 /// One write to the log: hard state, entries or both, made durable together (the persistent state
 /// of Raft, Figure 2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Persist {
     /// Term and vote, if they changed.
     pub hard_state: Option<HardState>,
@@ -127,7 +125,6 @@ pub struct Persist {
 
 /// One message to send (Raft §5.1).
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Send {
     /// The receiver.
     pub to: NodeId,
@@ -141,7 +138,6 @@ pub struct Send {
 /// Entries to read from disk, because a peer needs entries that are no longer in memory (Raft
 /// §5.3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Load {
     /// The peer that needs them.
     pub peer: NodeId,
@@ -153,7 +149,6 @@ pub struct Load {
 
 /// A read whose index is known (thesis §6.4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ReadReady {
     /// The token of [`Event::Read`](crate::Event::Read).
     pub token: u64,
@@ -164,7 +159,6 @@ pub struct ReadReady {
 /// A snapshot to fetch from the leader that offers it (Raft §7). Unlike in the paper, the follower
 /// pulls the snapshot, and the leader does not push it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct FetchSnapshot {
     /// The leader that offers it.
     pub from: NodeId,
@@ -174,7 +168,6 @@ pub struct FetchSnapshot {
 
 /// A snapshot to switch to (Raft §7).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct InstallSnapshot {
     /// The last entry that it includes.
     pub position: LogPosition,
@@ -185,7 +178,6 @@ pub struct InstallSnapshot {
 
 /// A change of role, term or leader (Raft §5.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Changed {
     /// The role after the step.
     pub role: Role,
@@ -197,7 +189,6 @@ pub struct Changed {
 
 /// Why a proposal was refused (Raft §5.3, §8). Nothing was appended to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ProposeError {
     /// Another node is the leader, there is no leader, or this leader is being removed.
     NotLeader {
@@ -216,7 +207,6 @@ pub enum ProposeError {
 
 /// Why a membership change was refused (Raft §6, thesis §4). Nothing was appended to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ChangeError {
     /// Another node is the leader, or there is no leader.
     NotLeader {
@@ -242,7 +232,6 @@ pub enum ChangeError {
 
 /// Why leadership is not transferred (thesis §3.10).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum TransferError {
     /// Another node is the leader, or there is no leader.
     NotLeader {
@@ -274,7 +263,6 @@ pub enum TransferError {
 /// Why a peer's message was dropped (see Raft §5.1 for messages from older terms). Raft tolerates
 /// the loss of any message (Raft §5.5).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum DropReason {
     /// The sender is not a member.
     UnknownSender,

@@ -7,7 +7,6 @@ use core::time::Duration;
 /// The settings of one node. See Raft §5.2 and §5.6 for timeouts, and thesis §10.2.2 for the
 /// pipelining limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Config {
     /// This node.
     pub id: NodeId,
@@ -65,7 +64,6 @@ impl Config {
 /// The timeouts of a running node.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct Timing {
     /// See [`Config::election_timeout`].
     pub election_timeout: Duration,
@@ -79,7 +77,6 @@ pub struct Timing {
 /// The contents of storage when the node starts (the persistent state of Raft, Figure 2). A new
 /// node passes [`Restored::new`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Restored {
     /// The newest durable term and vote.
     pub hard_state: HardState,

@@ -8,7 +8,6 @@ use bytes::Bytes;
 /// A message, the passing of time, a request, or a completed write (Raft §5; Figure 2). The caller
 /// passes it to [`Node::step`](crate::Node::step) with the time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Event {
     /// A message arrived. The transport has authenticated the sender.
     Receive {

@@ -76,7 +76,6 @@ pub use types::{
 
 /// A node's role in its term (Raft §5.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Role {
     /// Follows a leader, or waits for one.
     Follower,

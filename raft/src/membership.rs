@@ -37,12 +37,10 @@ const FORMAT: u8 = 1;
 /// notices the loss, and keeps it until it is repaired. The papers have no such ID, because they
 /// assume that data on disk is never lost (thesis §3.8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RepairId(pub u64);
 
 /// A member's report that it has lost persistent state (thesis §3.8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RepairReport {
     /// The ID of the loss.
     pub id: RepairId,
@@ -54,7 +52,6 @@ pub struct RepairReport {
 /// A member under repair. Raft has no such state: a server that has lost its persistent state does
 /// not return with its old identity (thesis §3.8). See `docs/decisions/0007-amnesia.md`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Repair {
     /// The member.
     pub node: NodeId,
@@ -66,7 +63,6 @@ pub struct Repair {
 
 /// A member's role after a change (voters: Raft §6; learners: thesis §4.2.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum MemberRole {
     /// It votes.
     Voter,
@@ -78,7 +74,6 @@ pub enum MemberRole {
 
 /// One membership change, which is applied atomically (thesis §4.3).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct MembershipChange {
     /// The new roles. All other members keep theirs.
     pub roles: Vec<(NodeId, MemberRole)>,
@@ -88,7 +83,6 @@ pub struct MembershipChange {
 
 /// Why a change is invalid (Raft §6). Nothing was appended to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ChangeInvalid {
     /// No voter would be left.
     NoVoters,
@@ -106,7 +100,6 @@ pub enum ChangeInvalid {
 
 /// Why bytes are not a valid membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum MembershipError {
     /// The bytes are too short or too long.
     Length,

@@ -6,7 +6,6 @@ use alloc::vec::Vec;
 /// One message between two members: a request or a reply (Raft §5.1). Sender and receiver are not
 /// part of it; the transport knows both from the certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Message {
     /// The sender's term, except in [`Body::PreVote`] and a granting [`Body::PreVoteReply`], where
     /// it is the term the candidate would campaign in.
@@ -28,7 +27,6 @@ impl Message {
 /// Timestamps in a message, from which the receiver can tell how old it is. All zero if there are
 /// none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Timestamps {
     /// The sender's own timestamp, which is meaningful only to the sender. The receiver echoes it
     /// in `heard`.
@@ -44,7 +42,6 @@ pub struct Timestamps {
 /// The kinds of message: the RPCs of Raft (Figure 2, §7) as messages, with pre-votes (thesis §9.6),
 /// reads (thesis §6.4) and transfers (thesis §3.10).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Body {
     /// "Would you vote for me in `term`?" Changes nobody's term (thesis §9.6).
     PreVote {
@@ -125,7 +122,6 @@ pub enum Body {
 
 /// The result of an append (Raft §5.3; Figure 2, AppendEntries).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum AppendOutcome {
     /// The receiver's log matches the leader's up to and including `match_index`, and is durable up
     /// to there.

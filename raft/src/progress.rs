@@ -20,7 +20,6 @@ use alloc::collections::VecDeque;
 
 /// How the leader sends to a peer (Raft §5.3, thesis §10.2.2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Replication {
     /// One append at a time, to find the last position that both logs share.
     Probe,

@@ -18,7 +18,6 @@ use crate::{LogIndex, NodeId, Term};
 
 /// The entries up to `index` are committed once the receiver has them on disk. It may be lost, duplicated or late.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct Promise {
     /// The leader's term.
     pub term: Term,

@@ -5,7 +5,6 @@ use crate::{LogIndex, Membership, NodeId, RepairId, Role, Term};
 
 /// The state of a node at one moment: the state from Raft, Figure 2, and a few additional values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Status<'a> {
     /// This node.
     pub id: NodeId,
@@ -43,7 +42,6 @@ pub struct Status<'a> {
 /// The leader's view of one peer (Raft Figure 2: nextIndex, matchIndex; thesis §10.2.2 for
 /// pipelined appends).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PeerProgress {
     /// The peer.
     pub id: NodeId,

@@ -11,13 +11,11 @@ use core::time::Duration;
 /// The ID of a member of the group. It is chosen when the node is provisioned, and is never reused
 /// after the node is removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct NodeId(pub u64);
 
 /// The Raft group that a message or a log record belongs to. There is one group, number 1. The
 /// field exists so that more groups would need no new format on the wire or in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct GroupId(pub u32);
 
 impl GroupId {
@@ -27,7 +25,6 @@ impl GroupId {
 
 /// An election term (Raft §5.1). A node's term never decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Term(pub u64);
 
 impl Term {
@@ -44,7 +41,6 @@ impl Term {
 
 /// A position in the log (Raft §5.3). The first entry is at 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LogIndex(pub u64);
 
 impl LogIndex {
@@ -109,7 +105,6 @@ impl core::ops::Add<Duration> for Instant {
 ///
 /// Ordered by term first, as the election restriction requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LogPosition {
     /// The term in which the entry was created.
     pub term: Term,
@@ -125,7 +120,6 @@ pub struct LogPosition {
 /// `leader_term`, so the two never compare equal. That makes it safe to write the log in parallel
 /// with replication (thesis §10.2.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LogMark {
     /// The term of the leader that asked for the append, not the term of the entry.
     pub leader_term: Term,
@@ -136,7 +130,6 @@ pub struct LogMark {
 /// The state that must be on disk before a vote or an acknowledgement is sent (Raft Figure 2,
 /// "persistent state").
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct HardState {
     /// The latest term this node has seen.
     pub term: Term,
@@ -147,7 +140,6 @@ pub struct HardState {
 /// The type of an entry's payload (commands: Raft §5.3; a term's first entry: Raft §8; memberships:
 /// Raft §6).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum EntryKind {
     /// A batch of client commands. Opaque to the core.
     Command,
@@ -161,7 +153,6 @@ pub enum EntryKind {
 
 /// One entry of the replicated log (Raft §5.3).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Entry {
     /// The term in which a leader created it.
     pub term: Term,
@@ -183,7 +174,6 @@ impl Entry {
 
 /// Consecutive log positions, both ends included; empty when `last` is before `first`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LogRange {
     /// The first position.
     pub first: LogIndex,

@@ -1,9 +1,7 @@
 //! The failure of a command: an exit code for programs and a message for people.
 
 use crate::quoting::quoted;
-use client::NodeDirectoryError;
-use client::internal::ConnectionCause;
-use client::{AccessError, Error, LeaseLoss};
+use client::{AccessError, ConnectionCause, Error, LeaseLoss, NodeDirectoryError};
 use std::ffi::OsStr;
 use std::fmt;
 use std::io;
@@ -139,7 +137,7 @@ impl Failure {
         if cause.kind() == io::ErrorKind::BrokenPipe {
             return Failure::new(Code::BrokenPipe, "the output pipe was closed");
         }
-        if client::internal::small_file::is_too_large(cause) {
+        if pki::small_file::is_too_large(cause) {
             return Failure::usage(format!("{what}: {cause}")).with_next("check the path or the redirection");
         }
         Failure::other(format!("{what}: {cause}")).with_next(next_step_for(cause.kind()))

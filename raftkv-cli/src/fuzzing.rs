@@ -3,7 +3,7 @@
 use crate::formats::import::Options;
 use bytes::Bytes;
 use client::Transaction;
-use client::internal::formats::Problem;
+use protocol::formats::Problem;
 use std::io::Read;
 
 /// Reads a file as `import` does. Calls `take` with each line number, key and value. An error

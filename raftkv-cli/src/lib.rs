@@ -11,7 +11,6 @@ mod connection;
 mod etcd;
 mod failure;
 mod formats;
-#[doc(hidden)]
 pub mod fuzzing;
 mod options;
 mod output;
@@ -39,7 +38,6 @@ use std::io::IsTerminal;
 use std::process::ExitCode;
 
 /// Parses the command line, runs the command and returns the exit code.
-#[doc(hidden)]
 pub fn main() -> ExitCode {
     let Arguments { globals, command } =
         Arguments::parse_line(std::env::args_os()).unwrap_or_else(|error| exit_with_usage(&error));
@@ -53,7 +51,7 @@ pub fn main() -> ExitCode {
         Err(cause) => return report(&Failure::other(format!("cannot start the async runtime: {cause}"))),
     };
     let outcome = runtime.block_on(run(command, globals));
-    runtime.block_on(client::internal::end_tunnels());
+    runtime.block_on(transport::end_tunnels());
     // Does not wait for threads: one of them may be blocked reading standard input.
     runtime.shutdown_background();
     match outcome {

@@ -1,6 +1,6 @@
 //! Standard output, the output formats, and messages on standard error.
 
-pub(crate) use client::internal::formats::human_bytes;
+pub(crate) use protocol::formats::human_bytes;
 
 use crate::connection::globals::{Format, Globals};
 use crate::failure::Failure;
@@ -12,8 +12,8 @@ use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
 use std::time::Duration;
 use terminal_size::Width;
 
-use client::internal::formats::wrapped;
-pub(crate) use client::internal::formats::{affects_terminal, columns_of, printable};
+use protocol::formats::wrapped;
+pub(crate) use protocol::formats::{affects_terminal, columns_of, printable};
 
 /// The programs that advice tells the user to run.
 const PROGRAMS: [&str; 3] = ["raftkv", "etcdctl", "systemctl"];

@@ -1,7 +1,7 @@
 //! Keeps the cluster's own keys out of an export or an import, and tells the user.
 
 use crate::output::print_stderr;
-use client::internal::own_keys::is_own_key;
+use client::kv::own_keys::is_own_key;
 
 /// Why a command does not touch these keys.
 pub(crate) const RESERVED: &str = ".raftkv/ is reserved for the cluster's tokens and other records";

@@ -1,6 +1,6 @@
 //! Quotes arguments for a shell, so that commands in messages can be copied.
 
-use client::internal::formats::affects_terminal;
+use protocol::formats::affects_terminal;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 

@@ -27,8 +27,10 @@
 mod api;
 mod clock;
 pub mod config;
-mod launch;
-mod log_output;
+#[doc(hidden)]
+pub mod launch;
+#[doc(hidden)]
+pub mod log_output;
 mod maintenance;
 mod metrics;
 mod node;
@@ -37,48 +39,26 @@ mod server;
 mod service;
 
 pub use client;
-pub use config::{ConfigError, Configuration};
-pub use launch::ports;
+pub use config::Configuration;
 pub use node::observer::{NoObserver, Observer};
 pub use node::status;
 /// The types that appear in the notifications of an [`Observer`].
 pub use raft::{LogIndex, NodeId, Role, Term};
-pub use replica::internal::error::StartError;
+pub use replica::errors::error::ConfigError;
+pub use replica::errors::error::StartError;
 #[doc(inline)]
-pub use replica::internal::failure::{Diverged, InstallError, NodeFailure, StartFailure};
-pub use replica::internal::incarnation::Bootstrap;
+pub use replica::errors::failure::{Diverged, InstallError, NodeFailure, StartFailure};
+pub use replica::startup::incarnation::Bootstrap;
 pub use server::Node;
+// Only the `raftkv` program and the fuzz targets use these items.
+#[doc(hidden)]
+pub use {api::fuzzing, node::certificates::credentials_of, node::disk::quarantine::set_aside};
 
 /// A client for the status page of a node, which is read-only HTTP on a loopback address.
 pub mod http {
     pub use crate::api::status_page::fetch_status;
 }
 
-/// What the `raftkv` program, the tests and the benchmarks need, but users do not. It may change in
-/// any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::api::fuzzing;
-    pub use crate::config::api::api_name;
-    pub use crate::config::cluster_settings::RecordedSettings;
-    pub use crate::config::environment::{check_environment, host_name, is_named_after};
-    pub use crate::node::certificates::credentials_of;
-    pub use crate::node::disk::quarantine::set_aside;
-
-    /// The version of this crate. A development build adds `+dev`, so that benchmarks can warn about
-    /// it.
-    pub const VERSION: &str =
-        if cfg!(debug_assertions) { concat!(env!("CARGO_PKG_VERSION"), "+dev") } else { env!("CARGO_PKG_VERSION") };
-
-    pub mod launch {
-        pub use crate::launch::*;
-    }
-
-    pub mod listeners {
-        pub use crate::config::listeners::*;
-    }
-
-    pub mod log_output {
-        pub use crate::log_output::*;
-    }
-}
+/// The version of this crate. A development build adds `+dev`, so that benchmarks can warn about it.
+pub const VERSION: &str =
+    if cfg!(debug_assertions) { concat!(env!("CARGO_PKG_VERSION"), "+dev") } else { env!("CARGO_PKG_VERSION") };

@@ -12,7 +12,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// A replicated key-value store for the few keys that everything else depends on.
 #[derive(Parser)]
-#[command(name = "raftkv", version = raftkv::internal::VERSION, max_term_width = 110)]
+#[command(name = "raftkv", version = raftkv::VERSION, max_term_width = 110)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -86,7 +86,7 @@ fn main() {
         Command::Man(arguments) => commands::generate::man::run(&arguments, Arguments::command()),
     };
     let code = outcome.map_or_else(|error| commands::report(&error), |()| 0);
-    let _closed = (std::io::stdout().flush(), raftkv::internal::log_output::LogOutput.flush());
+    let _closed = (std::io::stdout().flush(), raftkv::log_output::LogOutput.flush());
     // An instrumented build writes its profile only during a normal exit (`scripts/optimize`).
     if std::env::var_os("LLVM_PROFILE_FILE").is_some() {
         std::process::exit(code.into());

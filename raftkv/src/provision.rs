@@ -9,15 +9,17 @@
 //! The command overwrites nothing: `OUT` must be new or empty. Until everything is written, the
 //! files are in `OUT/UNFINISHED.tmp`, so a crash leaves nothing that looks complete.
 
-use crate::config::BootstrapConfig;
 use crate::config::{
-    ClusterConfig, Configuration, FILE_NAME, LimitsConfig, MemberConfig, NodeConfig, RetentionConfig, check_address,
-    check_new_address, is_new_node_name,
+    BootstrapConfig, ClusterConfig, Configuration, FILE_NAME, LimitsConfig, MemberConfig, NodeConfig, RetentionConfig,
 };
 use anyhow::{Context, bail};
+use pki::{
+    Algorithm, Authority, ClusterId, Holder, IssuedCertificate, LEAF_VALIDITY, NewDirectory, UNFINISHED, Validity,
+};
 use raft::NodeId;
-use replica::internal::incarnation::Bootstrap;
-use replica::internal::marker::FIRST_START;
+use replica::cluster::address::{check_address, check_new_address, is_new_node_name};
+use replica::disk::marker::FIRST_START;
+use replica::startup::incarnation::Bootstrap;
 use std::fs;
 use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
@@ -25,9 +27,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
-use storage::state::STATE_FORMAT;
-use transport::ClusterId;
-use transport::{Algorithm, Authority, Holder, IssuedCertificate, LEAF_VALIDITY, NewDirectory, UNFINISHED, Validity};
+use storage::format::STATE_FORMAT;
 
 /// The client port of addresses without a port.
 pub const DEFAULT_CLIENT_PORT: u16 = 7420;
@@ -35,7 +35,6 @@ pub const DEFAULT_CLIENT_PORT: u16 = 7420;
 /// A node to provision: `NAME=HOST[:PORT]`. PORT is for clients, PORT+1 for peers, and PORT+2 on
 /// loopback for the status page.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct NodeSpec {
     /// The node's name.
     pub name: String,
@@ -171,7 +170,6 @@ impl Founding {
 
 /// Settings that go into every node's `[cluster]` section.
 #[derive(Debug, Clone, Copy)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ClusterSettings {
     /// See [`ClusterConfig::key_bytes_max`].
     pub key_bytes_max: u64,

@@ -22,30 +22,12 @@
 //! | `maintenance` | compares states, signs checkpoints, and promotes learners |
 
 #![forbid(unsafe_code)]
-#![allow(clippy::exhaustive_enums, clippy::exhaustive_structs, reason = "all items are released or internal")]
 
-mod cluster;
-mod consensus;
-mod disk;
-mod errors;
-mod gate;
-mod maintenance;
-mod serving;
-mod startup;
-
-/// What the other crates of raftkv need, but users do not. It may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::cluster::*;
-    pub use crate::consensus::*;
-    pub use crate::disk::*;
-    pub use crate::errors::*;
-    pub use crate::maintenance::*;
-    pub use crate::serving::requests::capacity::Capacity;
-    pub use crate::serving::*;
-    pub use crate::startup::*;
-
-    pub mod gate {
-        pub use crate::gate::*;
-    }
-}
+pub mod cluster;
+pub mod consensus;
+pub mod disk;
+pub mod errors;
+pub mod gate;
+pub mod maintenance;
+pub mod serving;
+pub mod startup;

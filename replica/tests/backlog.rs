@@ -1,7 +1,7 @@
 //! A busy leader waits for followers that apply entries more slowly.
 
 use crate::world::World;
-use raftkv_replica::internal::driver::ApplyEntries;
+use raftkv_replica::consensus::driver::ApplyEntries;
 use std::time::Duration;
 
 /// Keeps writes in progress for 20 s. Each job of a node takes 1 ms, and the given number of

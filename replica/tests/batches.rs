@@ -2,7 +2,7 @@
 
 use crate::world::World;
 use raft::{LogIndex, LogRange};
-use raftkv_replica::internal::driver::DriverSizes;
+use raftkv_replica::consensus::driver::DriverSizes;
 use std::time::Duration;
 
 fn cluster(sizes: DriverSizes) -> (World, usize) {

@@ -1,14 +1,15 @@
 //! Light callers and renewals do not wait behind heavy callers.
 
 use crate::world::World;
-use protocol::internal::Source;
+use protocol::sharing::Source;
 use raft::{Entry, EntryKind, LogIndex, Membership, Term};
-use raftkv_replica::internal::driver::{DriverSizes, Input, WriteOutcome, WriteRefusal, WriteRequest};
+use raftkv_replica::consensus::driver::{DriverSizes, Input, WriteOutcome, WriteRefusal, WriteRequest};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
-use storage::internal::{BatchEncoder, Command, EncodedCommand, LeaseLimits, Outcome, Put};
-use storage::state::{Bootstrap, MemoryEngine, STATE_FORMAT, StateMachine};
+use storage::format::STATE_FORMAT;
+use storage::payload::{BatchEncoder, Command, EncodedCommand, LeaseLimits, Put};
+use storage::state::{Bootstrap, MemoryEngine, Outcome, StateMachine};
 
 type Response = Receiver<Result<WriteOutcome, WriteRefusal>>;
 

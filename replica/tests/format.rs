@@ -3,10 +3,10 @@
 
 use crate::world::{WALL_CLOCK_MS, World};
 use raft::{EntryKind, NodeId};
-use raftkv_replica::internal::driver::{FormatHolder, FormatPending, Input, MemberEdit, NewMember, WriteRefusal};
+use raftkv_replica::consensus::driver::{FormatHolder, FormatPending, Input, MemberEdit, NewMember, WriteRefusal};
 use std::time::Duration;
-use storage::internal::{BatchDecoder, Command, EncodedCommand, LeaseLimits};
-use storage::state::{FORMAT_WITH_TIME, FORMAT_WITH_TRANSACTIONS, STATE_FORMAT_OLDEST};
+use storage::format::{FORMAT_WITH_TIME, FORMAT_WITH_TRANSACTIONS, STATE_FORMAT_OLDEST};
+use storage::payload::{BatchDecoder, Command, EncodedCommand, LeaseLimits};
 
 /// `peer` tells `node` the newest format that it supports.
 fn hear(world: &mut World, node: usize, peer: u64, format_max: u32) {

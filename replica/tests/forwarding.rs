@@ -1,16 +1,15 @@
 //! A follower forwards encoded commands, and finds their outcomes in its own log.
 
 use crate::world::World;
-use protocol::internal::Source;
-use protocol::internal::settings::{Setting, SettingValues};
+use protocol::InboundPermit;
+use protocol::settings::{Setting, SettingValues};
+use protocol::sharing::Source;
 use raft::{Body, LogIndex, LogPosition, Message, NodeId};
-use raftkv_replica::internal::driver::{DriverSizes, FileSettings, Input, WriteOutcome, WriteRefusal, WriteRequest};
+use raftkv_replica::consensus::driver::{DriverSizes, FileSettings, Input, WriteOutcome, WriteRefusal, WriteRequest};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
-use storage::internal::{
-    BatchDecoder, Command, EncodedCommand, FORMAT_WITH_FORWARDING, FORMAT_WITH_SHORTCUTS, Put, SessionCall,
-};
-use transport::InboundPermit;
+use storage::format::{FORMAT_WITH_FORWARDING, FORMAT_WITH_SHORTCUTS};
+use storage::payload::{BatchDecoder, Command, EncodedCommand, Put, SessionCall};
 
 type Outcome = Receiver<Result<WriteOutcome, WriteRefusal>>;
 

@@ -2,10 +2,10 @@
 //! with a maximum age.
 
 use crate::world::{World, first_timestamp};
+use protocol::InboundPermit;
 use raft::{Body, Instant, LogIndex, LogPosition, Message, NodeId, Role, Timestamps};
-use raftkv_replica::internal::driver::Input;
+use raftkv_replica::consensus::driver::Input;
 use std::time::Duration;
-use transport::InboundPermit;
 
 /// Returns the latest time at which `node` knows that its state was current.
 fn fresh_at(world: &World, node: usize) -> Instant {

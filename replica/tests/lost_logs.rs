@@ -2,7 +2,7 @@
 
 use crate::world::{World, first_timestamp};
 use raft::RepairId;
-use raftkv_replica::internal::driver::Input;
+use raftkv_replica::consensus::driver::Input;
 use std::time::Duration;
 
 #[test]

@@ -1,14 +1,14 @@
 //! Tests the driver without threads: membership changes and transfers of leadership.
 
 use crate::world::World;
+use protocol::InboundPermit;
 use raft::{Body, LogIndex, LogPosition, Message, NodeId, Role};
-use raftkv_replica::internal::directory::MemberDirectory;
-use raftkv_replica::internal::driver::{
+use raftkv_replica::cluster::directory::MemberDirectory;
+use raftkv_replica::cluster::members::MemberView;
+use raftkv_replica::consensus::driver::{
     ChangeBusy, ChangeRefusal, ChangeReport, Input, MemberEdit, NewMember, Quorum, TransferRefusal,
 };
-use raftkv_replica::internal::members::MemberView;
 use std::time::Duration;
-use transport::InboundPermit;
 
 fn ids(numbers: &[u64]) -> Vec<NodeId> {
     numbers.iter().copied().map(NodeId).collect()

@@ -1,8 +1,8 @@
 //! Leadership while one link or one disk after another fails.
 
 use crate::world::World;
-use protocol::internal::settings::SettingValues;
-use raftkv_replica::internal::driver::{Input, Symptoms};
+use protocol::settings::SettingValues;
+use raftkv_replica::consensus::driver::{Input, Symptoms};
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);

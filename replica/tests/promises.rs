@@ -2,7 +2,7 @@
 
 use crate::world::World;
 use raft::{Instant, Role};
-use raftkv_replica::internal::driver::{DriverSizes, ReadRefusal};
+use raftkv_replica::consensus::driver::{DriverSizes, ReadRefusal};
 use std::time::Duration;
 
 /// Returns a cluster with promises, its leader, and the two followers.

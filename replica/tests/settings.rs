@@ -1,9 +1,9 @@
 //! Settings that change while the drivers run, and the choice of the leader.
 
 use crate::world::World;
-use protocol::internal::settings::{Setting, SettingValues};
+use protocol::settings::{Setting, SettingValues};
 use raft::{LogIndex, NodeId};
-use raftkv_replica::internal::driver::{FileSettings, Input, SettingsEdit, SettingsRefusal, SpaceSample, Symptoms};
+use raftkv_replica::consensus::driver::{FileSettings, Input, SettingsEdit, SettingsRefusal, SpaceSample, Symptoms};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 

@@ -3,9 +3,9 @@
 
 use crate::world::World;
 use raft::EntryKind;
-use raftkv_replica::internal::driver::{Input, SpaceLimits, SpaceSample, WriteRefusal};
+use raftkv_replica::consensus::driver::{Input, SpaceLimits, SpaceSample, WriteRefusal};
 use std::time::Duration;
-use storage::internal::{BatchDecoder, Command, EncodedCommand, HistoryCommand, KeyRange, RangeLimits};
+use storage::payload::{BatchDecoder, Command, EncodedCommand, HistoryCommand, KeyRange, RangeLimits};
 
 fn sample(world: &mut World, node: usize, bytes: u64, revision: u64, compacted: u64) {
     let sample = SpaceSample { bytes, revision, compacted };

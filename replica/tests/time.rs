@@ -3,10 +3,10 @@
 
 use crate::world::{WALL_CLOCK_MS, World};
 use raft::{EntryKind, NodeId};
-use raftkv_replica::internal::driver::Input;
+use raftkv_replica::consensus::driver::Input;
 use std::time::Duration;
-use storage::internal::{BatchDecoder, Command, HistoryCommand};
-use storage::state::FORMAT_WITH_TRANSACTIONS;
+use storage::format::FORMAT_WITH_TRANSACTIONS;
+use storage::payload::{BatchDecoder, Command, HistoryCommand};
 
 const HOUR_MS: u64 = 3_600_000;
 

@@ -2,14 +2,15 @@
 
 #![allow(dead_code, reason = "each test binary uses a part of it")]
 
-use protocol::internal::replica::{ReplicaMessage, replica_message};
-use protocol::internal::settings::{Setting, SettingValues};
+use protocol::InboundPermit;
+use protocol::proto::replica::{ReplicaMessage, replica_message};
+use protocol::settings::{Setting, SettingValues};
 use raft::{
     Changed, Config, Entry, EntryKind, Instant, LogIndex, LogPosition, Membership, Message, Node, NodeId, Restored,
     Role,
 };
-use raftkv_replica::internal::directory::{DirectoryMember, MemberDirectory};
-use raftkv_replica::internal::driver::{
+use raftkv_replica::cluster::directory::{DirectoryMember, MemberDirectory};
+use raftkv_replica::consensus::driver::{
     ApplyEntries, ApplyJob, ChangeRefusal, ChangeReport, ChangeRequest, Driver, DriverConfig, EarlyRenewals,
     EntryWaiters, FileSettings, Host, Input, MemberEdit, PersistJob, ReadRefusal, ReadWaiter, RestoredDisk,
     SpaceLimits, StateFacts, TransferRefusal, WriteOutcome, WriteRefusal, WriteRequest,
@@ -20,9 +21,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
-use storage::internal::{BatchDecoder, Command, EncodedCommand, Outcome, Put, StoredSettings};
-use storage::state::{FORMAT_WITH_TRANSACTIONS, STATE_FORMAT, STATE_FORMAT_OLDEST, Tally, Work};
-use transport::InboundPermit;
+use storage::format::{FORMAT_WITH_TRANSACTIONS, STATE_FORMAT, STATE_FORMAT_OLDEST};
+use storage::payload::{BatchDecoder, Command, EncodedCommand, Put, StoredSettings};
+use storage::state::{Outcome, Tally, Work};
 
 /// A driver's requests that have not been executed yet, and its latest reports.
 #[derive(Default)]

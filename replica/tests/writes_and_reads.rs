@@ -2,14 +2,15 @@
 
 use crate::world::{SharedHost, World};
 use raft::{Config, HardState, Instant, LogIndex, LogPosition, Membership, Node, NodeId, Restored, Role, Term};
-use raftkv_replica::internal::directory::MemberDirectory;
-use raftkv_replica::internal::driver::{
+use raftkv_replica::cluster::directory::MemberDirectory;
+use raftkv_replica::consensus::driver::{
     Driver, DriverConfig, DriverSizes, Input, ReadRefusal, RestoredDisk, SpaceLimits, StateFacts, WriteRefusal,
     WriteRequest,
 };
 use std::time::Duration;
-use storage::internal::{Command, EncodedCommand, KeyRange, Put, RangeLimits, SessionCall, VALUES_IN_MEMORY_MAX};
-use storage::state::{STATE_FORMAT, STATE_FORMAT_OLDEST, Work};
+use storage::format::{STATE_FORMAT, STATE_FORMAT_OLDEST};
+use storage::payload::{Command, EncodedCommand, KeyRange, Put, RangeLimits, SessionCall, VALUES_IN_MEMORY_MAX};
+use storage::state::Work;
 
 #[test]
 fn writes_that_come_together_become_one_entry_and_each_is_answered_once() {
@@ -69,7 +70,7 @@ fn commands_of_unknown_cost_let_others_pass() {
     let (respond, put) = std::sync::mpsc::channel();
     let request = WriteRequest {
         command: EncodedCommand::of(&Command::Put(Put::new(b"k", b"v")), None),
-        source: Some(protocol::internal::Source::new(Some("other".into()), None).into()),
+        source: Some(protocol::sharing::Source::new(Some("other".into()), None).into()),
         waiter: Box::new(move |result| respond.send(result).unwrap()),
     };
     world.nodes[leader].driver.handle(world.now, Input::Write(request));

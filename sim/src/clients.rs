@@ -5,13 +5,13 @@ use crate::environment::random::Random;
 use crate::environment::schedule::Time;
 use crate::workload::{ClientRequest, Workload, is_read_transaction};
 use client::Error;
-use client::internal::directory::{Address, Directory};
-use client::internal::policy::{Failure, judge};
-use client::internal::route::Route;
-use client::internal::session::{Number, Sessions, Standing, WINDOW};
+use client::routing::directory::{Address, Directory};
+use client::routing::policy::{Failure, judge};
+use client::routing::route::Route;
+use protocol::Response;
+use protocol::proto::client as wire;
+use protocol::session::{Number, Sessions, Standing, WINDOW};
 use std::time::Duration;
-use transport::Response;
-use transport::proto::client as wire;
 
 /// A node's response.
 #[derive(Debug, Clone, PartialEq)]
@@ -193,7 +193,7 @@ impl Client {
             };
         };
         self.attempts += 1;
-        let timeout = client::internal::policy::attempt_timeout(current.ask.purpose(), remaining);
+        let timeout = client::routing::policy::attempt_timeout(current.ask.purpose(), remaining);
         let node = node_at(&address);
         current.address = Some(address);
         current.attempts += 1;

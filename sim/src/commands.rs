@@ -7,9 +7,10 @@ use crate::environment::random::Random;
 use crate::model::Model;
 use crate::workload::Workload;
 use crate::world::administrator::Administrator;
-use protocol::internal::control::request::Kind;
-use storage::internal::{Command, CutOverStep, HistoryCommand, MigrationCommand, MigrationStep, Outcome};
-use transport::Request;
+use protocol::Request;
+use protocol::proto::control::request::Kind;
+use storage::payload::{Command, CutOverStep, HistoryCommand, MigrationCommand, MigrationStep};
+use storage::state::Outcome;
 
 /// Draws a client's request, or returns `None` if the client cannot send such a request now.
 pub(crate) type Draw = fn(&mut Workload, &mut Random) -> Option<Request>;

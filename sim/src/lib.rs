@@ -33,7 +33,6 @@
 //! There is no TLS or QUIC. Tests with real processes cover these gaps.
 
 #![forbid(unsafe_code)]
-#![allow(clippy::exhaustive_enums, clippy::exhaustive_structs, reason = "only our tests use this crate")]
 
 pub mod campaign;
 mod check;

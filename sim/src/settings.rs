@@ -9,16 +9,16 @@ use crate::environment::network::NetworkSettings;
 use crate::environment::random::Random;
 use crate::faults::{FaultKind, FaultPlan};
 use crate::workload::LIMITS;
-use protocol::internal::milliseconds;
-use protocol::internal::settings::{Setting, SettingValues};
+use protocol::kv::milliseconds;
+use protocol::settings::{Setting, SettingValues};
 use raft::{Membership, NodeId};
-use replica::internal::directory::{DirectoryMember, MemberDirectory};
-use replica::internal::driver::{DriverSizes, FileSettings, SpaceLimits};
-use replica::internal::recovery::Provisioned;
-use replica::internal::requests::RequestLimits;
-use replica::internal::watch::WatchSizes;
+use replica::cluster::directory::{DirectoryMember, MemberDirectory};
+use replica::consensus::driver::{DriverSizes, FileSettings, SpaceLimits};
+use replica::serving::requests::RequestLimits;
+use replica::serving::watch::WatchSizes;
+use replica::startup::recovery::Provisioned;
 use std::time::Duration;
-use storage::internal::{ResponseLimits, Thresholds};
+use storage::state::{ResponseLimits, Thresholds};
 
 /// The cluster's name.
 pub(crate) const CLUSTER: &str = "simulated";

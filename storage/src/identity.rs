@@ -33,7 +33,6 @@ const DATA_NAMES: [&str; 3] = ["state", "log", "wal"];
 
 /// The owner of a data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Identity {
     /// The cluster's name, on one line.
     pub cluster: String,
@@ -52,7 +51,6 @@ pub struct DataDirectory {
 
 /// Why the data directory cannot be used.
 #[derive(Debug, Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum DirectoryError {
     /// An operation on the file system failed.
     #[error("cannot {operation} {}: {source}", path.display())]

@@ -2,16 +2,15 @@
 
 use crate::client::codec::Framed;
 use crate::quic::frame::{ChunkSource, Frame, FrameReader};
-use crate::{Request, Response};
 use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
+use protocol::{Request, Response};
 use quinn::ReadError;
 
 const BODY_BYTES_MAX: usize = 1 << 16;
 
 /// A frame and the messages that it decodes to.
 #[derive(Debug, PartialEq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct Decoded {
     /// The bytes after the envelope.
     pub body: Bytes,

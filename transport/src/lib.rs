@@ -2,17 +2,18 @@
 //! and an in-memory replacement for the links.
 //!
 //! Every connection is QUIC with mutual TLS 1.3 ([`Credentials`]). Both sides read the other's
-//! [`Identity`] from its certificate and check it on every connection. Nodes exchange messages over
+//! [`Identity`](pki::Identity) from its certificate and check it on every connection. Nodes exchange messages over
 //! [`PeerLinks`], through the trait [`PeerTransport`]; [`MemoryHub`] implements the same trait for
 //! tests. A node serves clients with [`ClientListener`], and a client connects with
 //! [`ClientConnection`]. Snapshots are transferred over separate connections ([`SnapshotClient`]).
 
 mod client;
-mod fuzzing;
+pub mod fuzzing;
 mod peer;
 mod quic;
 mod revocations;
 
+pub use client::activity::{Activity, InProgress};
 pub use client::admin::{AdminError, AdminReply};
 pub use client::connection::{CALLS_MAX, ClientConnection, REPLY_BYTES_MAX, ScanError, ScanStream};
 pub use client::counting::count_transaction_parts;
@@ -20,6 +21,8 @@ pub use client::enrolment::{EnrolError, enrol};
 pub use client::listener::{
     AnswerClosed, ClientLimits, ClientListener, ClientService, Interest, Responder, ScanResponder,
 };
+pub use client::renewal::Renewal;
+pub use client::requests::value_bytes;
 pub use client::watch::{EncodedWatchEvent, WatchFrame, WatchResponder};
 pub use client::watch_stream::{REVISION_BYTES_MAX, WatchError, WatchStream};
 pub use peer::convert::{MalformedMessage, decode_message, encode_message};
@@ -32,37 +35,17 @@ pub use peer::snapshot::{
 pub use peer::{
     Inbound, InboundHandler, PeerConfig, PeerCounts, PeerLimits, PeerLinks, PeerTransport, SendError, VoteHandler,
 };
-pub use pki::{
-    AUTHORITY_VALIDITY, Algorithm, Authority, BACKDATED_BY, Certificate, ClusterId, CredentialsError, Holder, Identity,
-    IdentityError, IssuedCertificate, LEAF_VALIDITY, NAME_BYTES_MAX, NewDirectory, NewFolder, PkiError, PrivateKey,
-    PublicKey, Role, Subject, UNFINISHED, Validity,
-};
-pub use protocol::{CallError, InboundPermit, PeerSet, Reception, Request, Response, Verdict, proto};
 pub use quic::error::{ConnectError, RefusalCode, StartError};
 pub use quic::frame::{ENVELOPE_BYTES, FRAME_VERSION};
 pub use quic::https::{
-    HttpsOptions, https_client, https_config, https_config_from_pem, https_config_with, is_unnamed_https_client,
+    HttpsOptions, https_client, https_config, https_config_from_pem, https_config_of, https_config_with,
+    is_unnamed_https_client,
 };
+pub use quic::link_check::check_link;
+pub use quic::log_limit::LogLimit;
+pub use quic::lookup::look_up;
+pub use quic::path::tcp_entrance::TcpEntrance;
+pub use quic::path::{PathOrder, end_tunnels};
 pub use quic::tls::{CredentialPaths, Credentials, Negotiated, Protocol};
 pub use quic::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, IDLE_TIMEOUT};
-pub use raft::NodeId;
-pub use rustls::NamedGroup;
-
-/// What the other crates of raftkv need, but users do not. It may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::client::activity::{Activity, InProgress};
-    pub use crate::client::renewal::Renewal;
-    pub use crate::client::requests::value_bytes;
-    pub use crate::quic::https::https_config_of;
-    pub use crate::quic::link_check::check_link;
-    pub use crate::quic::log_limit::LogLimit;
-    pub use crate::quic::lookup::look_up;
-    pub use crate::quic::path::tcp_entrance::TcpEntrance;
-    pub use crate::quic::path::{PathOrder, end_tunnels};
-    pub use crate::revocations::Revocations;
-
-    pub mod fuzzing {
-        pub use crate::fuzzing::*;
-    }
-}
+pub use revocations::Revocations;

@@ -5,7 +5,7 @@
 
 use crate::quic::tls::chain_of;
 use futures_util::future::{BoxFuture, FutureExt, pending};
-use pki::internal::revocation_list::{Chain, RevocationLists};
+use pki::revocation_list::{Chain, RevocationLists};
 use std::sync::Arc;
 use tokio::sync::watch;
 

@@ -1,13 +1,12 @@
 //! The client protocol over real QUIC on loopback.
 
 use crate::common::{DEADLINE, Service, client, get, listener, node, put, until};
+use pki::Identity;
+use protocol::proto::client::{self as wire, ErrorCode};
+use protocol::{CallError, Response};
 use raft::NodeId;
-use raftkv_transport::proto::client as wire;
-use raftkv_transport::proto::client::ErrorCode;
-use raftkv_transport::{
-    AnswerClosed, CallError, ClientConnection, ClientLimits, Identity, NamedGroup, Response, ScanError, WatchError,
-    WatchStream,
-};
+use raftkv_transport::{AnswerClosed, ClientConnection, ClientLimits, ScanError, WatchError, WatchStream};
+use rustls::NamedGroup;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -2,14 +2,15 @@
 
 use crate::common::{authority, loopback, node, until};
 use bytes::Bytes;
-use pki::internal::revocation_list::RevocationLists;
+use pki::revocation_list::RevocationLists;
+use pki::{Authority, Certificate, Identity, LEAF_VALIDITY, Validity};
+use protocol::{InboundPermit, PeerSet};
 use raft::{Body, Entry, EntryKind, LogIndex, LogPosition, Message, NodeId, Term};
-use raftkv_transport::internal::Revocations;
 use raftkv_transport::{
-    Authority, Certificate, Credentials, FetchConfig, FetchError, Identity, Inbound, InboundPermit, LEAF_VALIDITY,
-    NamedGroup, OpenSnapshot, PeerConfig, PeerLimits, PeerLinks, PeerSet, PeerTransport, SendError, SnapshotClient,
-    SnapshotSource, Validity, describe_directory,
+    Credentials, FetchConfig, FetchError, Inbound, OpenSnapshot, PeerConfig, PeerLimits, PeerLinks, PeerTransport,
+    Revocations, SendError, SnapshotClient, SnapshotSource, describe_directory,
 };
+use rustls::NamedGroup;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -3,13 +3,14 @@
 
 use crate::common::{DEADLINE, Logs, authority, client, listener, loopback, node, until};
 use bytes::{BufMut, Bytes, BytesMut};
+use pki::{Authority, CredentialsError, Validity};
 use prost::Message as _;
+use protocol::PeerSet;
+use protocol::proto::client::{self as wire, ErrorCode};
 use raft::NodeId;
-use raftkv_transport::proto::client as wire;
-use raftkv_transport::proto::client::ErrorCode;
 use raftkv_transport::{
-    Authority, ClientConnection, ClientLimits, ConnectError, CredentialPaths, Credentials, CredentialsError, Inbound,
-    PeerConfig, PeerLimits, PeerLinks, PeerSet, RefusalCode, Validity,
+    ClientConnection, ClientLimits, ConnectError, CredentialPaths, Credentials, Inbound, PeerConfig, PeerLimits,
+    PeerLinks, RefusalCode,
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};

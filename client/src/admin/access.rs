@@ -11,15 +11,14 @@ use crate::error::Error;
 use crate::routing::directory::Address;
 use crate::routing::policy::Purpose;
 use protocol::kv::Range;
-use transport::proto::client as wire;
-use transport::{Request, Response};
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
 use wire::AccessRefusal;
 use wire::access_change_request::Change;
 use wire::access_show_request::What;
 
 /// A change of users, roles, or of access control as a whole.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum AccessChange {
     /// Adds a user with these roles.
     AddUser {
@@ -80,7 +79,6 @@ pub enum AccessChange {
 
 /// A role's rights in a range of keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Permission {
     /// The keys.
     pub range: Range,
@@ -92,7 +90,6 @@ pub struct Permission {
 
 /// A user.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct User {
     /// The name.
     pub name: String,
@@ -104,7 +101,6 @@ pub struct User {
 
 /// A role.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Role {
     /// The name.
     pub name: String,
@@ -114,7 +110,6 @@ pub struct Role {
 
 /// Whether access control is enabled, and which user this client is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct AccessStatus {
     /// Whether access control is enabled.
     pub enabled: bool,
@@ -126,7 +121,6 @@ pub struct AccessStatus {
 
 /// Why a request to change or read users and roles failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum AccessError {
     /// There is no such user, role or permission, or the user does not have the role.
     #[error("{cause}")]

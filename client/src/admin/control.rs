@@ -6,7 +6,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::routing::policy::Failure;
 use prost::Message;
-pub use protocol::internal::control::*;
+use protocol::proto::control::*;
 
 impl Client {
     /// Sends a request to the leader. Retries are safe, because all of these requests are idempotent.

@@ -1,7 +1,6 @@
 //! Single-use tokens that are exchanged for a certificate: a node certificate with `raftkv join`,
 //! or a user certificate with `raftkv-cli login` (`docs/decisions/0014-certificates.md`).
 
-use crate::admin::messages::{EnrolReply, EnrolRequest};
 use crate::admin::{error_of, failure_of, unknown_outcome};
 use crate::client::{Client, Deadline};
 use crate::error::Error;
@@ -10,15 +9,17 @@ use crate::routing::policy::connect_error;
 use crate::routing::route::Doubt;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-pub use pki::internal::invitation::{InvitationRow, InvitedMember, KEYS, NO_JOIN_DURING_ROTATION, key_of};
+use pki::invitation::{InvitationRow, InvitedMember, key_of};
 use pki::token::TokenRow;
+use pki::{Algorithm, Certificate, Identity, Subject};
 use prost::Message;
 use protocol::kv::Put;
+use protocol::proto::admin::{EnrolReply, EnrolRequest};
 use std::collections::VecDeque;
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
-use transport::{AdminError, Algorithm, Certificate, EnrolError, Identity, Subject};
+use transport::{AdminError, EnrolError};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 

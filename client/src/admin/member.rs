@@ -5,12 +5,11 @@ use crate::client::{Client, unexpected_response};
 use crate::error::Error;
 use crate::routing::policy::Purpose;
 use pki::NodeConfig;
-use transport::proto::client as wire;
-use transport::{Request, Response};
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
 
 /// One part of a membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum MemberEdit {
     /// Adds a member as a learner, which receives the log but does not vote. It gets a new ID,
     /// because IDs are never reused.
@@ -25,7 +24,6 @@ pub enum MemberEdit {
 
 /// A member to add.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct NewMember {
     /// The member's name, which must be unique.
     pub name: String,
@@ -37,7 +35,6 @@ pub struct NewMember {
 
 /// A set of members, and how many of them make a majority.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Quorum {
     /// The IDs of the voters.
     pub voters: Vec<u64>,
@@ -51,7 +48,6 @@ pub struct Quorum {
 
 /// The effect of a membership change that was made or is planned.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct MemberChange {
     /// The quorum before the change.
     pub before: Quorum,

@@ -2,13 +2,10 @@
 //! (`protocol/proto/admin.proto`).
 
 pub(crate) mod access;
-pub mod audit;
-#[doc(hidden)]
-pub mod control;
+mod control;
 pub mod invitation;
 pub(crate) mod member;
-#[doc(hidden)]
-pub mod operations;
+mod operations;
 pub mod renewal;
 pub mod snapshot;
 pub(crate) mod status;
@@ -20,12 +17,12 @@ use crate::routing::policy::{Failure, Purpose, Verdict, judge};
 use bytes::Bytes;
 use prost::Message;
 use protocol::ErrorReason;
+use protocol::proto::admin as messages;
+use protocol::proto::admin::request::Kind;
+use protocol::proto::client::ErrorCode;
 use std::sync::Arc;
 use std::time::Duration;
 use transport::AdminError;
-pub use transport::proto::admin as messages;
-use transport::proto::admin::request::Kind;
-use transport::proto::client::ErrorCode;
 
 /// Begins the message about a maintenance request whose outcome is unknown. The code cannot tell: nodes send
 /// `UNAVAILABLE`, on which released clients retry.
@@ -76,13 +73,13 @@ impl Client {
     pub(crate) async fn wait_for_lookup(&self, endpoint: &Endpoint) {
         if endpoint.open().is_err() {
             // The dial reports a failure.
-            let _ = tokio::time::timeout(self.timeout(), transport::internal::look_up(endpoint.address())).await;
+            let _ = tokio::time::timeout(self.timeout(), transport::look_up(endpoint.address())).await;
         }
     }
 
     /// Sends a request that changes something, without retries. The error is [`Error::OutcomeUnknown`] if the
     /// change may have been made.
-    async fn change_at<T: Message + Default>(
+    pub(crate) async fn change_at<T: Message + Default>(
         &self,
         address: &str,
         request: &impl Message,

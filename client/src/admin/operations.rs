@@ -5,10 +5,10 @@ use crate::client::{Client, unexpected_response};
 use crate::error::Error;
 use crate::routing::policy::Purpose;
 use prost::Message;
-pub use protocol::internal::operations::*;
+use protocol::Response;
+use protocol::proto::client as wire;
+use protocol::proto::operations::*;
 use tokio::task::JoinSet;
-use transport::Response;
-use transport::proto::client as wire;
 
 impl Client {
     /// Sends a request to the node at this address.
@@ -33,7 +33,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn folders(&self, request: FoldersRequest) -> Result<Folders, Error> {
         let (address, _) =
-            self.call(Purpose::StaleRead, transport::Request::Status(wire::StatusRequest::default())).await?;
+            self.call(Purpose::StaleRead, protocol::Request::Status(wire::StatusRequest::default())).await?;
         self.operate(&address, request::Kind::Folders(request)).await
     }
 
@@ -45,7 +45,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn settings(&self) -> Result<(Settings, bool), Error> {
         let (address, response) =
-            self.call(Purpose::StaleRead, transport::Request::Status(wire::StatusRequest::default())).await?;
+            self.call(Purpose::StaleRead, protocol::Request::Status(wire::StatusRequest::default())).await?;
         let Response::Status(status) = response else { return Err(unexpected_response(Purpose::Read, &address)) };
         let ask = async |address: &str| self.operate(address, request::Kind::Settings(Empty {})).await;
         if let Some(leader) = status.members.iter().find(|it| it.id == status.leader && it.id != status.node)
@@ -86,7 +86,7 @@ impl Client {
             return self.operate_at_leader(&request::Kind::Times(request)).await;
         }
         let (address, _) =
-            self.call(Purpose::StaleRead, transport::Request::Status(wire::StatusRequest::default())).await?;
+            self.call(Purpose::StaleRead, protocol::Request::Status(wire::StatusRequest::default())).await?;
         self.operate(&address, request::Kind::Times(request)).await
     }
 

@@ -1,18 +1,14 @@
 //! Installs new certificates on a running node. Each request to do so, called an order, is signed
 //! with the CA's key (`docs/decisions/0014-certificates.md`).
 
-use crate::admin::messages::{Order, OrderReply, Request, SignedOrder, order, request::Kind};
 use crate::client::Client;
 use crate::error::Error;
 use bytes::Bytes;
-pub use pki::internal::{WARNING_PERIOD, lifetime};
 use prost::Message;
+use protocol::proto::admin::request::Kind;
+use protocol::proto::admin::{Order, OrderReply, Request, SignedOrder, order};
 use std::time::Duration;
-use transport::NodeId;
-pub use transport::internal::Renewal;
-pub use transport::{
-    Algorithm, Authority, Certificate, Holder, LEAF_VALIDITY, PkiError, PrivateKey, PublicKey, Validity,
-};
+use transport::Renewal;
 
 impl Client {
     /// Applies the renewal to member `node`. It is safe to repeat.
@@ -38,7 +34,7 @@ impl Client {
             return Err(failed(format!("node {} responds at the address of node {node}", status.node)));
         }
         let prepared = send(status.nonce, order::Kind::Prepare(renewal.authority.algorithm().to_string())).await?;
-        let certificates = renewal.certify(NodeId(node), prepared.keys.unwrap_or_default());
+        let certificates = renewal.certify(node, prepared.keys.unwrap_or_default());
         let certificates = certificates.map_err(|cause| failed(cause.to_string()))?;
         send(prepared.nonce, order::Kind::Install(certificates)).await.map(drop)
     }

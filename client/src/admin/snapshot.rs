@@ -4,11 +4,12 @@
 //! number, a few at a time. A broken connection therefore loses only the blocks that were in
 //! flight.
 
-use crate::admin::messages::{self, request::Kind};
 use crate::client::{Client, Deadline};
 use crate::error::Error;
 use crate::routing::directory::Address;
 use bytes::Bytes;
+use protocol::proto::admin as messages;
+use protocol::proto::admin::request::Kind;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;

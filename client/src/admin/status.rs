@@ -4,11 +4,11 @@ use crate::client::{Client, Deadline, Done, Work, unexpected_response};
 use crate::error::Error;
 use crate::routing::directory::Address;
 use crate::routing::policy::{ONLY_ROUND, Purpose, Verdict, judge};
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 use tokio::task::JoinSet;
-use transport::proto::client as wire;
-use transport::{Request, Response};
 
 /// How long a node may take to report its status before it counts as unreachable. The client's
 /// timeout applies if it is shorter.
@@ -16,7 +16,6 @@ pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Member {
     /// The member's ID.
     pub id: u64,
@@ -35,7 +34,6 @@ pub struct Member {
 
 /// The status that a node reports about itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Status {
     /// The cluster's name.
     pub cluster: String,
@@ -88,7 +86,6 @@ pub struct Status {
 
 /// A member and its status.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct MemberStatus {
     /// The member; `None` for an endpoint that did not respond.
     pub member: Option<Member>,

@@ -56,7 +56,6 @@ impl Election {
 
 /// The leader of an election.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Elected {
     /// The value that the leader published.
     pub value: Bytes,
@@ -74,7 +73,6 @@ impl From<KeyValue> for Elected {
 
 /// Why a campaign or a proclamation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ElectionError {
     /// The lease was lost. Campaign again.
     #[error("the candidacy was lost: {0}")]

@@ -27,12 +27,12 @@ use crate::error::{Error, Human};
 use crate::routing::clock::Clock;
 use crate::routing::policy::Purpose;
 use bytes::Bytes;
-use protocol::internal::{header, milliseconds};
+use protocol::kv::{header, milliseconds};
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use transport::proto::client as wire;
-use transport::{Request, Response};
 
 /// The number of keep-alives per time to live. Two of them may be lost.
 const KEEP_ALIVES: u32 = 3;
@@ -66,7 +66,6 @@ impl NewLease {
 
 /// A lease that was created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct GrantedLease {
     /// The lease ID.
     pub id: u64,
@@ -76,7 +75,6 @@ pub struct GrantedLease {
 
 /// A lease that was revoked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RevokedLease {
     /// The store's revision afterwards.
     pub revision: u64,
@@ -86,7 +84,6 @@ pub struct RevokedLease {
 
 /// A lease, as the cluster knows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LeaseInfo {
     /// The lease ID.
     pub id: u64,
@@ -102,7 +99,6 @@ pub struct LeaseInfo {
 
 /// One page of a list of leases.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LeaseList {
     /// The leases, ordered by ID.
     pub leases: Vec<LeaseInfo>,
@@ -120,7 +116,6 @@ impl From<wire::Lease> for LeaseInfo {
 
 /// Why a lease was lost.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum LeaseLoss {
     /// The lease was not kept alive in time, and may have expired.
     #[error("the lease was not kept alive within {}: {cause}", Human(*ttl))]

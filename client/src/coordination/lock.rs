@@ -74,7 +74,6 @@ impl Lock {
 
 /// Why a lock was not acquired.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum LockError {
     /// The lease was lost while waiting. Try again.
     #[error("the position in the lock's queue was lost: {0}")]

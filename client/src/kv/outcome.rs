@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 /// The outcome of a put.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PutOutcome {
     /// The store's revision after the put, which is the key's new `mod_revision`.
     pub revision: u64,
@@ -17,7 +16,6 @@ pub struct PutOutcome {
 
 /// The outcome of a delete.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct DeleteOutcome {
     /// The store's revision after the delete.
     pub revision: u64,
@@ -33,7 +31,6 @@ pub struct DeleteOutcome {
 
 /// The result of a get.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Found {
     /// The store's revision at the time of the response.
     pub revision: u64,

@@ -3,9 +3,8 @@
 //! simulator's watchers use it too.
 
 use crate::kv::watch::WatchBatch;
-use protocol::internal::header;
-use protocol::kv::WatchEvent;
-use transport::proto::client as wire;
+use protocol::kv::{WatchEvent, header};
+use protocol::proto::client as wire;
 
 /// The position of one watch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

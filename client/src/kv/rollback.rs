@@ -7,7 +7,6 @@ use protocol::kv::{Compare, Delete, KeyValue, Operation, Put, Transaction};
 
 /// A key whose value differs between an earlier and a later revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct Difference {
     /// The key.
     pub key: Bytes,

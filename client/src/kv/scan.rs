@@ -15,17 +15,14 @@ use crate::client::{Client, Deadline, Done, OpenScan, Work, read_purpose, scan_f
 use crate::error::Error;
 use crate::routing::policy::{Failure, Verdict, Weight, judge};
 use bytes::Bytes;
-use protocol::internal::{header, successor};
-use protocol::kv::KeyValue;
-use protocol::kv::{Level, Scan, SortBy};
-use transport::proto::client as wire;
+use protocol::kv::{KeyValue, Level, Scan, SortBy, header, successor};
+use protocol::proto::client as wire;
 
 /// How many times in a row a scan may resume on another node without receiving any keys.
 const RESUMPTIONS_MAX: u32 = 3;
 
 /// The summary of a completed scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ScanSummary {
     /// The revision at which the scan read.
     pub revision: u64,

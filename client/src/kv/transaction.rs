@@ -3,7 +3,7 @@
 use crate::client::{Client, read_purpose, unexpected_response};
 use crate::error::Error;
 use protocol::kv::{Transaction, TransactionOutcome};
-use transport::{Request, Response};
+use protocol::{Request, Response};
 
 impl Client {
     /// Executes a transaction. When it returns, its writes are durable on a majority of the nodes.

@@ -7,14 +7,12 @@
 use crate::client::Client;
 use crate::error::Error;
 use crate::kv::watch_task::{WatchTask, begin};
-use protocol::internal::header;
-use protocol::kv::{Watch, WatchEvent};
+use protocol::kv::{Watch, WatchEvent, header};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 /// A batch with the events of complete revisions.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct WatchBatch {
     /// Everything up to and including this revision has arrived. A later watch that starts at the
     /// next revision misses nothing and repeats nothing.

@@ -16,11 +16,11 @@ use crate::kv::position::WatchPosition;
 use crate::kv::watch::WatchBatch;
 use crate::routing::policy::{Failure, Purpose, Verdict, judge, pause};
 use protocol::kv::Watch;
+use protocol::proto::client as wire;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use transport::WatchError;
-use transport::proto::client as wire;
 
 /// How long a stream stays open while the program consumes no events.
 const CONSUMER_STALL_MAX: Duration = Duration::from_secs(1);

@@ -3,12 +3,13 @@
 
 use crate::routing::endpoint::Connected;
 use crate::routing::limits::Limits;
+use protocol::Request;
+use protocol::proto::client::HelloReply;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-use transport::proto::client::HelloReply;
-use transport::{ClientConnection, ConnectError, Credentials, Request};
+use transport::{ClientConnection, ConnectError, Credentials};
 
 /// How long a direct dial may take before a relay is tried too. It leaves time for TCP in a LAN.
 const RELAY_AFTER: Duration = Duration::from_millis(200);

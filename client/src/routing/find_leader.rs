@@ -15,11 +15,11 @@
 use crate::client::Client;
 use crate::routing::directory::Address;
 use crate::routing::policy::FIND_LEADER_AFTER;
+use protocol::proto::client as wire;
+use protocol::{CallError, Request, Response};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use transport::proto::client as wire;
-use transport::{CallError, Request, Response};
 
 /// How long a node may delay its response.
 const DELAY_MAX: Duration = Duration::from_secs(1);

@@ -3,10 +3,11 @@
 use super::endpoint::Connected;
 use crate::error::Part;
 use prost::Message;
-use protocol::internal::operations::{self, Empty, Settings, request::Kind};
-use protocol::internal::settings::Setting;
-use transport::Request;
-use transport::proto::client as wire;
+use protocol::Request;
+use protocol::proto::client as wire;
+use protocol::proto::operations::request::Kind;
+use protocol::proto::operations::{self, Empty, Settings};
+use protocol::settings::Setting;
 
 /// The limits that a node has last reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

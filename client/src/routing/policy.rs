@@ -6,7 +6,7 @@
 //! a later attempt might avoid.
 //!
 //! Some writes are idempotent: writes with a sequence number in a session
-//! ([`session`](protocol::internal::session)), and writes such as keep-alives, which are harmless to repeat.
+//! ([`session`](protocol::session)), and writes such as keep-alives, which are harmless to repeat.
 //! They are retried even if an attempt may have arrived. Such an attempt still fails with
 //! [`Error::OutcomeUnknown`], and [`route`](crate::routing::route) reports that error unless a
 //! later attempt gets a response.
@@ -15,9 +15,9 @@
 
 use crate::error::{Error, Human, Part};
 use crate::routing::limits::Excess;
+use protocol::proto::client as wire;
 use std::time::Duration;
 use transport::ConnectError;
-use transport::proto::client as wire;
 use wire::ErrorCode;
 
 /// The first pause between two rounds over all endpoints.
@@ -57,7 +57,6 @@ const _: () = assert!(DIAL_FIRST.as_nanos() < DIAL_MAX.as_nanos());
 
 /// The kind of a request. It decides where the request may go, and whether it may be sent twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum Purpose {
     /// A write that is sent once.
     Write,
@@ -87,7 +86,6 @@ impl Purpose {
 
 /// How an attempt failed.
 #[derive(Debug)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum Failure {
     /// The connection failed.
     Connect(ConnectError),
@@ -114,7 +112,6 @@ pub enum Failure {
 
 /// How useful an error is to the caller. At the deadline, the most useful one is reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum Weight {
     /// The node was removed from the cluster, so it will not serve a later attempt either.
     Removed,
@@ -130,7 +127,6 @@ pub enum Weight {
 
 /// The next step after a failure.
 #[derive(Debug, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum Verdict {
     /// Try another node, or this one after a pause. [`Error::OutcomeUnknown`] means that this
     /// attempt may have been applied.

@@ -1,7 +1,7 @@
 //! Sends writes, either in a session, where they can be retried, or without a session, where they
 //! are sent once.
 //!
-//! [`session`](protocol::internal::session) assigns the sequence numbers. This file waits for a session to be
+//! [`session`](protocol::session) assigns the sequence numbers. This file waits for a session to be
 //! opened, and for a free slot in the session's window, which limits the number of writes in
 //! progress. All clones of a client share one session. The first write opens the session, and a
 //! later write opens a new session if the cluster no longer knows the old session.
@@ -12,12 +12,12 @@ use crate::routing::clock::Clock;
 use crate::routing::directory::Address;
 use crate::routing::policy::Purpose;
 use parking_lot::{Mutex, MutexGuard};
-use protocol::internal::session::{Number, Sessions, Standing, WINDOW};
+use protocol::proto::client as wire;
+use protocol::session::{Number, Sessions, Standing, WINDOW};
+use protocol::{Request, Response};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
-use transport::proto::client as wire;
-use transport::{Request, Response};
 
 /// How many times one write may move to a new session. A cluster that keeps losing sessions has a
 /// problem that retries cannot fix.

@@ -7,22 +7,21 @@
 )]
 
 use client::Client;
-use client::internal::clock::Clock;
-use protocol::internal::Source;
-use protocol::internal::maintenance::MaintenanceRequest;
-use protocol::internal::operations::request::Kind;
+use pki::{Authority, ClusterId, Identity, LEAF_VALIDITY, Validity};
+use protocol::maintenance::MaintenanceRequest;
+use protocol::proto::client as wire;
+use protocol::proto::operations::request::Kind;
+use protocol::sharing::Source;
+use protocol::{Request, Response};
 use raft::NodeId;
 use raftkv_client as client;
+use raftkv_client::routing::clock::Clock;
 use std::collections::VecDeque;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use transport::proto::client as wire;
-use transport::{
-    Authority, ClientLimits, ClientListener, ClientService, ClusterId, Credentials, Identity, LEAF_VALIDITY, Request,
-    Responder, Response, ScanResponder, Validity,
-};
+use transport::{ClientLimits, ClientListener, ClientService, Credentials, Responder, ScanResponder};
 use wire::ErrorCode;
 
 /// Longer than any step takes, even on a busy machine with two cores.
@@ -331,7 +330,7 @@ impl Cluster {
     }
 }
 
-pub fn credentials(authority: &Authority, issued: &transport::IssuedCertificate) -> Credentials {
+pub fn credentials(authority: &Authority, issued: &pki::IssuedCertificate) -> Credentials {
     Credentials::from_pem(authority.certificate_pem(), &issued.certificate_pem, &issued.key_pem).unwrap()
 }
 

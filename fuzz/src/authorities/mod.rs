@@ -6,7 +6,7 @@
 mod reader;
 mod script;
 
-use raftkv::internal::fuzzing::filter_authorities;
+use raftkv::fuzzing::filter_authorities;
 pub use script::samples;
 
 /// The filter holds one header block of up to twelve frames, in a buffer that grows by doubling.

@@ -1,7 +1,7 @@
 //! Builds test files in the form of etcd's snapshots, with small pages, and with contents that a real etcd
 //! produces only after a fault. The tests of `raftkv restore` include this file too.
 
-use backup::internal::EtcdTrailer;
+use backup::EtcdTrailer;
 use std::collections::BTreeMap;
 
 pub(crate) const PAGE_BYTES: usize = 512;

@@ -2,7 +2,7 @@
 
 mod builder;
 
-use backup::internal::{EtcdError, EtcdSnapshot};
+use backup::{EtcdError, EtcdSnapshot};
 use builder::{Builder, seal};
 use std::io::Write;
 

@@ -14,7 +14,6 @@ use std::path::{Component, Path, PathBuf};
 
 /// The files that a new member needs to start, apart from its certificates.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct NodeConfig {
     /// The cluster's name.
     pub cluster: String,
@@ -24,7 +23,6 @@ pub struct NodeConfig {
 
 /// Why a node's directory was not written. Nothing is left behind.
 #[derive(Debug, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum NodeDirectoryError {
     /// A file could not be read or written.
     #[error("cannot {operation} {}: {source}", path.display())]

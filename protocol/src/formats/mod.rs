@@ -24,9 +24,7 @@ pub use moment::{Zone, exact_date, parse_moment};
 pub use outcome::{asked_parts, branch, outcome_json};
 pub use pairs::{Parts, event_json, key_field, pair_json, value_field, write_event, write_line};
 pub use printable::{affects_terminal, columns_of, printable, wrapped};
-#[doc(hidden)]
 pub use quantity::{parse_count, parse_duration, parse_size, parse_switch};
-#[doc(hidden)]
 pub use size::{counted, human_bytes};
 pub use time::{date, expiry, unix_milliseconds, unix_seconds};
 pub use transaction::{count_json_parts, parse_operation, parse_transaction};
@@ -45,11 +43,9 @@ use std::time::Duration;
 pub const DEPTH_MAX: usize = 4;
 
 /// The most compares and operations in a transaction that a cluster can be configured to accept.
-#[doc(hidden)]
 pub const PARTS_MAX: usize = 16_384;
 
 /// Returns the error message for a transaction with more than [`PARTS_MAX`] parts.
-#[doc(hidden)]
 #[must_use]
 pub fn too_many_parts() -> String {
     format!("the transaction has more than {PARTS_MAX} compares and operations, which no cluster accepts; split it")
@@ -77,7 +73,6 @@ const QUOTED_MAX: usize = 40;
 
 /// An error in the input, and its position.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct Problem {
     /// The line, starting at 1.
     pub line: usize,
@@ -95,7 +90,6 @@ impl fmt::Display for Problem {
 
 /// The operator of a compare.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum Relation {
     /// `=`
     Equal,

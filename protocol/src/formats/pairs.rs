@@ -16,7 +16,6 @@ use std::io::{self, Write};
 
 /// The parts of a key-value pair to write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum Parts {
     /// The key and its value.
     KeyAndValue,

@@ -31,7 +31,6 @@ pub fn wrapped(text: &str, width: usize, mut used: usize, indent: &str) -> Strin
 /// Returns whether a character can change how a terminal shows the text around it. These are the
 /// control characters, the line and paragraph separators, and the characters with the Unicode
 /// property `Bidi_Control`, which reorder text.
-#[doc(hidden)]
 #[must_use]
 pub fn affects_terminal(character: char) -> bool {
     character.is_control()

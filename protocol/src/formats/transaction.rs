@@ -61,7 +61,6 @@ pub fn parse_operation(input: &str) -> Result<Operation, Problem> {
 
 /// Returns the number of compares and operations in a transaction, without parsing it and without
 /// allocating. Each of them is an object within an object.
-#[doc(hidden)]
 #[must_use]
 pub fn count_json_parts(input: &str) -> usize {
     let (mut objects, mut is_quoted, mut bytes) = (0_usize, false, input.bytes());

@@ -2,7 +2,7 @@
 
 use super::Kind;
 use super::member::{Finding, WAIT_MS_MAX, finding};
-use crate::internal::operations::Report;
+use crate::proto::operations::Report;
 
 /// A disk is slow if each of its latest writes, or each of its latest reads, has taken this long.
 const ACCESS_US_SLOW: u64 = 250_000;

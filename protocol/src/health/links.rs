@@ -5,7 +5,7 @@
 //! away from a member with poor links.
 
 use super::{Kind, Level, Observation, Problem, leader};
-use crate::internal::operations::LinkInUse;
+use crate::proto::operations::LinkInUse;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 

@@ -2,8 +2,8 @@
 
 use super::{Kind, Level, Observation, Problem, cluster, disk, leader, settings, statuses};
 use crate::formats::{date, human_bytes};
-use crate::internal::operations::{Peer, Report, Shortage};
 use crate::proto::client::StatusReply;
+use crate::proto::operations::{Peer, Report, Shortage};
 
 /// A member with more than this many committed entries to apply is lagging, not just busy.
 const LAG_MAX: u64 = 10_000;

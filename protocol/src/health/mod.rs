@@ -15,7 +15,7 @@ mod tests;
 mod undo;
 pub mod usage;
 
-pub use crate::internal::operations::Observation;
+use crate::proto::operations::Observation;
 pub use undo::Undo;
 
 use crate::proto::client::StatusReply;

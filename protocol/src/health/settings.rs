@@ -1,7 +1,7 @@
 //! The problems that come from differences between the members' configuration files.
 
 use super::{Kind, Level, Observation, Problem, leader};
-use crate::internal::operations::Settings;
+use crate::proto::operations::Settings;
 use crate::settings::Difference;
 
 /// Describes the setting that keeps a node from connecting to the others, and the next step.

@@ -1,6 +1,6 @@
 use super::*;
-use crate::internal::operations::{ExpiringCertificate, LinkInUse, Peer, Report};
 use crate::proto::client::Member;
+use crate::proto::operations::{ExpiringCertificate, LinkInUse, Peer, Report};
 
 /// Returns a healthy cluster that node 1 leads.
 fn cluster(size: u64) -> Vec<Observation> {

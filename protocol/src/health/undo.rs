@@ -2,7 +2,7 @@
 
 use super::{Kind, Level, Observation, Problem, leader};
 use crate::formats::date;
-use crate::internal::operations::{HistoryLimit, HistoryReach};
+use crate::proto::operations::{HistoryLimit, HistoryReach};
 use serde::Serialize;
 
 /// The extent of the history. The times are seconds since 1970.

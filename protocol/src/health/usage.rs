@@ -1,7 +1,7 @@
 //! Combines and formats the reports that show who causes the load of a cluster, and where its data is.
 
 use crate::formats::key_field;
-use crate::internal::operations::{CallerLoad, Folder, Load, PrefixLoad};
+use crate::proto::operations::{CallerLoad, Folder, Load, PrefixLoad};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use std::cmp::Reverse;

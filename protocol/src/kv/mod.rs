@@ -8,13 +8,13 @@ mod transaction;
 pub(crate) mod value;
 mod watch;
 
-pub use range::Range;
-pub use request::{Condition, Delete, Get, Level, Put};
+pub use range::{Range, successor};
+pub use request::{Condition, Delete, Get, Level, Put, milliseconds};
 pub use scan::{Scan, SortBy};
 pub use transaction::{
     Compare, NumberCompare, Operation, OperationOutcome, Transaction, TransactionOutcome, ValueCompare,
 };
-pub use value::KeyValue;
+pub use value::{KeyValue, condition_failed, header};
 pub use watch::{PROGRESS_INTERVAL_DEFAULT, PROGRESS_INTERVAL_MIN, Watch, WatchEvent};
 
 use std::time::Duration;

@@ -5,7 +5,6 @@ use bytes::Bytes;
 
 /// A range of keys, in byte order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Range {
     /// The first key, inclusive.
     pub start: Bytes,

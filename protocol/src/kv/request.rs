@@ -8,7 +8,6 @@ use std::time::Duration;
 
 /// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Level {
     /// The read sees every write that was acknowledged before the read began.
     #[default]
@@ -41,7 +40,6 @@ impl Level {
 
 /// The condition of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Condition {
     /// The key does not exist.
     Absent,

@@ -5,7 +5,6 @@ use crate::proto::client as wire;
 
 /// The sort order of a scan. Ties are returned in key order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum SortBy {
     /// By key. The results are streamed, so their number is not limited.
     #[default]
@@ -42,7 +41,6 @@ impl From<SortBy> for wire::SortBy {
 /// let since = Scan::new(Range::all()).min_mod_revision(1200).count_total();
 /// ```
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Scan {
     #[doc(hidden)]
     pub range: Range,

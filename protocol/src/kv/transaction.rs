@@ -329,7 +329,6 @@ impl Operation {
 
 /// The outcome of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct TransactionOutcome {
     /// The store's revision afterwards. If the transaction changed anything, this is the revision
     /// of its changes.
@@ -355,7 +354,6 @@ impl TransactionOutcome {
 
 /// The result of one operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum OperationOutcome {
     /// A key was written.
     Put {

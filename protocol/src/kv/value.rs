@@ -5,7 +5,6 @@ use bytes::Bytes;
 
 /// A key with its value and metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct KeyValue {
     /// The key.
     pub key: Bytes,

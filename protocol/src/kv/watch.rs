@@ -125,7 +125,6 @@ impl Watch {
 
 /// One change of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum WatchEvent {
     /// The key was written.
     Put {

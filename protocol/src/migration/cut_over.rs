@@ -11,12 +11,11 @@
 //!
 //! `sim/tests/cut_over/` runs it against a model of etcd.
 
-use crate::internal::control::cut_over::Kind;
-use crate::internal::control::{Attempt, CutOver, Empty, Stage};
+use crate::proto::control::cut_over::Kind;
+use crate::proto::control::{Attempt, CutOver, Empty, Stage};
 
 /// What the caller must do next.
 #[derive(Debug, Clone, Copy, PartialEq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum Action {
     /// Send this request to the cluster, and respond with [`Event::Recorded`].
     Record(CutOver),
@@ -36,7 +35,6 @@ pub enum Action {
 
 /// The result of an action.
 #[derive(Debug, Clone, Copy, PartialEq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum Event {
     /// The cluster's record at some time after the request, whether or not the request has succeeded.
     Recorded(Attempt),
@@ -52,7 +50,6 @@ pub enum Event {
 
 /// What the members of etcd have reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct Observation {
     /// Whether the fence is in place, or `None` if no member could tell.
     pub is_fenced: Option<bool>,
@@ -68,7 +65,6 @@ pub struct Observation {
 
 /// The state of the command that stops etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum StopCommand {
     /// It has not been started, or there is none.
     NotStarted,
@@ -82,7 +78,6 @@ pub enum StopCommand {
 
 /// How a coordinator has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum Outcome {
     /// The cluster is open.
     Open {
@@ -117,7 +112,6 @@ pub enum Outcome {
 
 /// Why an attempt was abandoned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum Cause {
     /// The operator has asked for it.
     Aborted,

@@ -3,7 +3,7 @@
 //! etcd keeps one alarm for each ID, and refuses changes while any of them is active. Each attempt
 //! has an ID of its own, so a delayed request to lift one fence cannot lift a later fence.
 
-use crate::internal::control::{Attempt, Stage};
+use crate::proto::control::{Attempt, Stage};
 
 /// The low half of each ID, which is "ftkv" in ASCII. It tells a fence from a real alarm.
 const MARKER: u32 = 0x6674_6b76;

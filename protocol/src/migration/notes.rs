@@ -1,6 +1,6 @@
 //! The names of the notes that a migration keeps in the replicated state.
 
-/// Describes the etcd cluster. The value is a [`Source`](crate::internal::control::Source).
+/// Describes the etcd cluster. The value is a [`Source`](crate::proto::control::Source).
 pub const SOURCE: &str = "source";
 /// Exists if a login with a password also needs a client certificate, as it did in etcd.
 pub const LOGIN_NEEDS_CERTIFICATE: &str = "login-needs-certificate";

@@ -6,11 +6,9 @@ pub(crate) mod reception;
 use raft::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
-use std::panic::{RefUnwindSafe, UnwindSafe};
 
 /// The members, as far as one node knows.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PeerSet {
     /// The members, each with its `host:port`. Names are resolved at every dial. The node's own
     /// entry is ignored.
@@ -54,13 +52,12 @@ pub enum Verdict {
 /// A share of the memory that is reserved for one peer's messages. Dropping it releases the share.
 #[derive(Debug)]
 pub struct InboundPermit {
-    _share: Option<Box<dyn Debug + Send + Sync + UnwindSafe + RefUnwindSafe>>,
+    _share: Option<Box<dyn Debug + Send + Sync>>,
 }
 
 impl InboundPermit {
     /// Returns a permit that holds a transport's own record of the share.
-    #[doc(hidden)]
-    pub fn metered(share: impl Debug + Send + Sync + UnwindSafe + RefUnwindSafe + 'static) -> InboundPermit {
+    pub fn metered(share: impl Debug + Send + Sync + 'static) -> InboundPermit {
         InboundPermit { _share: Some(Box::new(share)) }
     }
 

@@ -23,7 +23,6 @@ pub struct Reception {
 
 /// How a peer responded to this node's connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum PeerResponse {
     /// The peer accepts this node as a member.
     Member,
@@ -60,19 +59,16 @@ impl Reception {
     }
 
     /// Records a refusal from before this node started. A newer response takes precedence.
-    #[doc(hidden)]
     pub fn recall_refusal(&mut self, peer: NodeId) {
         self.by_peer.entry(peer).or_insert(PeerResponse::Refused);
     }
 
     /// Records the latest response of `peer`. Returns whether anything changed.
-    #[doc(hidden)]
     pub fn record(&mut self, peer: NodeId, response: PeerResponse) -> bool {
         self.by_peer.insert(peer, response) != Some(response)
     }
 
     /// Forgets a peer that no longer has a link. Returns whether anything changed.
-    #[doc(hidden)]
     pub fn forget(&mut self, peer: NodeId) -> bool {
         self.by_peer.remove(&peer).is_some()
     }

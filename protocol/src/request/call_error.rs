@@ -4,7 +4,6 @@ use std::time::Duration;
 
 /// Why a call has no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum CallError {
     /// The request was not sent, so it was certainly not applied.
     #[error("not sent: {cause}")]

@@ -6,7 +6,6 @@ use crate::proto::client as wire;
 
 /// A request with a single reply. Scans and watches have many replies, and streams of their own.
 #[derive(Debug, Clone, PartialEq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Request {
     /// Writes one key.
     Put(wire::PutRequest),
@@ -48,7 +47,6 @@ pub enum Request {
 
 /// The reply to a [`Request`]: the variant with the same name, or an error.
 #[derive(Debug, Clone, PartialEq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Response {
     /// The reply to [`Request::Put`].
     Put(wire::PutReply),

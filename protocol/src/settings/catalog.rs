@@ -13,7 +13,6 @@ const TEN_YEARS: u64 = 3660 * 24 * 60 * MINUTE;
 
 /// A setting of the whole cluster. The numbers are the IDs in the log and on the wire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 #[expect(missing_docs, reason = "`Setting::description` describes each setting")]
 pub enum Setting {
     Quota = 1,

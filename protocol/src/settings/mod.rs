@@ -9,7 +9,7 @@ mod quotas;
 pub use catalog::Setting;
 pub use quotas::{QUOTA_SUBJECT_BYTES_MAX, QUOTAS_MAX, is_quota_exceeded};
 
-use crate::internal::operations::{SettingValue, Settings};
+use crate::proto::operations::{SettingValue, Settings};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -108,7 +108,6 @@ impl SettingValue {
 
 /// A setting in which the files of two nodes differ, and which the cluster does not override.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct Difference {
     /// The setting.
     pub setting: Setting,

@@ -1,8 +1,8 @@
 //! The kinds of quotas, and how people read them (`docs/operations/quotas.md`).
 
 use crate::formats::{human_bytes, quoted};
-use crate::internal::control::QuotaKind;
 use crate::proto::client::{Error, ErrorCode};
+use crate::proto::control::QuotaKind;
 
 /// The maximum number of quotas in a cluster.
 pub const QUOTAS_MAX: usize = 1024;

@@ -16,10 +16,6 @@ use std::sync::{Arc, OnceLock};
 #[derive(Clone)]
 pub struct Account(pub(super) Arc<Node>);
 
-// A released type that now holds an account has these traits, which the account's locks would remove.
-impl std::panic::UnwindSafe for Account {}
-impl std::panic::RefUnwindSafe for Account {}
-
 pub(super) struct Node {
     pub(super) book: Arc<Book>,
     pub(super) key: CallerKey,

@@ -20,3 +20,4 @@ pub use fair_queue::{FairQueue, QUANTUM};
 pub use holder::{Holder, largest_holder};
 pub use ledger::{Ledger, Machine, ShareUsedUp};
 pub use plan::{ALLOWANCE_BYTES, CONNECTIONS_MAX, Kind, PASSWORD_HASH_BYTES, Plan, Resource, STALL_TIME_MAX};
+pub use source::{CallerKey, Source};

@@ -17,7 +17,6 @@ pub const ALLOWANCE_BYTES: usize = 4 * KIB;
 
 /// What the amounts of a resource are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum Kind {
     /// Slots that a client may keep for as long as it likes. The reserve is a quarter of the limit.
     Lasting,
@@ -37,7 +36,7 @@ macro_rules! resources {
     ($memory:ident; $($name:ident $kind:ident $label:literal $description:literal $unit:expr, $limit:expr;)*) => {
         /// Something of which a node has a limited amount.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        #[expect(missing_docs, clippy::exhaustive_enums, reason = "internal, and the table describes the variants")]
+        #[expect(missing_docs, reason = "the table describes the variants")]
         pub enum Resource { $($name),* }
 
         impl Resource {

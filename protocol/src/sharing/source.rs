@@ -21,16 +21,12 @@ pub struct Source {
 
 /// The hashes of a caller's three nested groups: its name, that name at its IP address, and its connection.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct CallerKey(pub [u32; CallerKey::LEVELS]);
 
 impl CallerKey {
     /// The number of groups.
     pub const LEVELS: usize = 3;
 }
-
-// Released types that hold a source have this trait, which the attachment would remove.
-impl std::panic::RefUnwindSafe for Source {}
 
 impl Source {
     /// Creates the source of a client with the name of its user or certificate, and its end of the connection.

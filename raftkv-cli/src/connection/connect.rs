@@ -105,8 +105,7 @@ fn is_encrypted(key: &Path) -> bool {
     let markers = ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"];
     // A pipe cannot be read a second time.
     key.is_file()
-        && client::internal::small_file::read_to_string(key)
-            .is_ok_and(|pem| markers.iter().any(|marker| pem.contains(marker)))
+        && pki::small_file::read_to_string(key).is_ok_and(|pem| markers.iter().any(|marker| pem.contains(marker)))
 }
 
 /// Returns a required path. Without a certificate no node can be reached, so a missing path counts

@@ -25,7 +25,7 @@
 
 use crate::failure::Failure;
 use crate::quoting::quoted;
-use client::internal::atomic_file::{AtomicFile, directory_of};
+use pki::atomic_file::{AtomicFile, directory_of};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ffi::OsString;

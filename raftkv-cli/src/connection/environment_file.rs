@@ -35,7 +35,7 @@ pub(crate) fn read(given: &Path) -> Result<EnvironmentFile, Failure> {
         Failure::usage(format!("{} contains neither env nor admin/env", quoted(given.as_os_str())))
             .with_next("--from DIR, with the directory that `raftkv demo --dir DIR` or `raftkv init --dir DIR` wrote")
     })?;
-    let text = client::internal::small_file::read_to_string(path).map_err(|cause| Failure::named_file(path, &cause))?;
+    let text = pki::small_file::read_to_string(path).map_err(|cause| Failure::named_file(path, &cause))?;
     // The path must be absolute, as it is when bash sources the file, because expanded paths are
     // joined to the directory a second time.
     let path = &std::path::absolute(path).map_err(|cause| Failure::io(&path.display().to_string(), &cause))?;

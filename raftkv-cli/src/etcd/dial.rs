@@ -136,8 +136,8 @@ fn tls_config(options: &EtcdOptions) -> Result<ClientConfig, Failure> {
     };
     let mut roots = RootCertStore::empty();
     // `webpki` needs a root even if no trusted certificate may sign, and is then not asked about chains.
-    let has_signer = trusted.iter().any(|it| client::internal::may_sign(it));
-    roots.add_parsable_certificates(trusted.iter().filter(|it| !has_signer || client::internal::may_sign(it)).cloned());
+    let has_signer = trusted.iter().any(|it| pki::may_sign(it));
+    roots.add_parsable_certificates(trusted.iter().filter(|it| !has_signer || pki::may_sign(it)).cloned());
     let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
     let chains = chains.map_err(|_| unusable("there is no trusted CA"))?;
     let builder = ClientConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
@@ -177,7 +177,7 @@ fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Failur
 
 /// Reads a PEM file, even if an editor has added a byte order mark or has saved it as UTF-16.
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    let bytes = client::internal::small_file::read(path).map_err(|cause| Failure::named_file(path, &cause))?;
+    let bytes = pki::small_file::read(path).map_err(|cause| Failure::named_file(path, &cause))?;
     let (text, _, _) = encoding_rs::UTF_8.decode(&bytes);
     Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect::<String>().into_bytes())
 }

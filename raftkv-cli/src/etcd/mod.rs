@@ -32,7 +32,7 @@ pub(crate) use connection::Etcd;
 use crate::failure::Failure;
 use crate::output::printable;
 use clap::{Arg, Args};
-use client::internal::own_keys::{OWN_PREFIX, is_own_key};
+use client::kv::own_keys::{OWN_PREFIX, is_own_key};
 use client::{Client, Range, Scan};
 use indicatif::{ProgressBar, ProgressStyle};
 use std::io::{self, IsTerminal};

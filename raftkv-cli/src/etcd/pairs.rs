@@ -8,9 +8,9 @@
 use super::Etcd;
 use bytes::Bytes;
 use client::Range;
-use client::internal::successor;
 use etcd_api::etcdserverpb::{RangeRequest, RangeResponse};
 use etcd_api::mvccpb::KeyValue;
+use protocol::kv::successor;
 use std::collections::VecDeque;
 use tonic::Status;
 

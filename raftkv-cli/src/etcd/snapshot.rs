@@ -7,7 +7,7 @@
 
 use super::Etcd;
 use super::connection::describe;
-use backup::internal::{EtcdAccess, EtcdSnapshot};
+use backup::{EtcdAccess, EtcdSnapshot};
 use etcd_api::etcdserverpb::{AuthUserListRequest, AuthUserListResponse, SnapshotRequest, SnapshotResponse};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use std::fs::File;

@@ -2,9 +2,9 @@
 
 use crate::failure::{Code, Failure};
 use crate::process::source::{self, encoding_of};
-use client::internal::atomic_file::AtomicFile;
 use client::proof::ProofError;
 use encoding_rs::{UTF_8, WINDOWS_1252};
+use pki::atomic_file::AtomicFile;
 use std::fmt::Display;
 use std::io::{Read, Write};
 use std::path::Path;

@@ -17,7 +17,7 @@ pub(crate) fn can_ask() -> bool {
 pub(crate) fn ask(question: &str) -> Result<bool, Failure> {
     print_prompt(&(fit_to_stderr(&format!("{question} [y/N]")) + " "));
     // A separate thread would outlive Ctrl-C in `raftkv-cli shell`, and consume the next command.
-    let answer = block_in_place(|| client::internal::small_file::read_line(io::stdin().lock()));
+    let answer = block_in_place(|| pki::small_file::read_line(io::stdin().lock()));
     let answer = answer.map_err(|cause| Failure::io("standard input", &cause))?;
     Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }

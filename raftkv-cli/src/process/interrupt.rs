@@ -9,7 +9,7 @@
 //! terminate itself whenever the default action would have terminated it.
 
 use crate::failure::Failure;
-use client::internal::hang_up::HangUps;
+use client::hang_up::HangUps;
 use rustix::process::Signal;
 use signal_hook::low_level::emulate_default_handler;
 use std::sync::OnceLock;

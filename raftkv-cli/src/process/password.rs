@@ -17,7 +17,7 @@ pub(crate) fn read_password(question: &str, command: &str) -> Result<String, Fai
     if terminal.is_some() {
         print_prompt(question);
     }
-    let read = client::internal::small_file::read_line(BufReader::new(&input));
+    let read = pki::small_file::read_line(BufReader::new(&input));
     if terminal.is_some() {
         // The newline that the user typed was not echoed either.
         print_stderr("");

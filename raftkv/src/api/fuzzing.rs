@@ -5,7 +5,6 @@ use futures_util::FutureExt;
 use tokio::io::AsyncReadExt;
 
 /// The result of [`filter_authorities`].
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct Filtered {
     /// The bytes that the HTTP/2 server reads.
     pub bytes: Vec<u8>,

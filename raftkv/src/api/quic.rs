@@ -7,22 +7,20 @@ use crate::service::gate::{Api, Caller, Gate, Intent, Principal, Refusal, ScanSi
 use crate::service::sharing::connections::Connections;
 use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
-use protocol::internal::Source;
-use protocol::internal::maintenance::MaintenanceRequest;
-use protocol::internal::sharing::{Ledger, Reservation};
-use replica::internal::members::Members;
-use replica::internal::service::{Answer, Interest};
-use replica::internal::watch::WatchSink;
+use pki::{Identity, Subject};
+use protocol::maintenance::MaintenanceRequest;
+use protocol::proto::{admin, client as wire};
+use protocol::sharing::{Ledger, Reservation, Source};
+use protocol::{Request, Response};
+use replica::cluster::members::Members;
+use replica::serving::service::{Answer, Interest};
+use replica::serving::watch::WatchSink;
 use rustls::pki_types::CertificateDer;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use transport::internal::Activity;
-use transport::proto::admin;
-use transport::proto::client as wire;
 use transport::{
-    AdminReply, AnswerClosed, ClientService, Identity, Request, Responder, Response, ScanResponder, Subject,
-    WatchFrame, WatchResponder,
+    Activity, AdminReply, AnswerClosed, ClientService, Responder, ScanResponder, WatchFrame, WatchResponder,
 };
 
 /// Passes the requests of the native protocol to the gate.
@@ -58,7 +56,7 @@ impl ClientService for QuicApi {
             cluster: self.cluster.clone(),
             node: self.members.own().0,
             name: self.name.clone(),
-            version: crate::internal::VERSION.to_owned(),
+            version: crate::VERSION.to_owned(),
             key_bytes_max: limits.key_bytes_max,
             value_bytes_max: limits.value_bytes_max,
         }

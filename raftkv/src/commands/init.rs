@@ -2,13 +2,13 @@
 
 use super::start::BootstrapMode;
 use super::{Failure, quoted, tell};
-use raftkv::internal::api_name;
+use pki::{Algorithm, ClusterId};
+use raftkv::config::api_name;
 use raftkv::provision::{ClusterSettings, Founding, NodeSpec, random_cluster_id};
-use replica::internal::exit::USAGE;
+use replica::errors::exit::USAGE;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
-use transport::{Algorithm, ClusterId};
 
 /// Without a limit, the history would eventually fill any disk.
 const HISTORY_KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
@@ -46,7 +46,7 @@ pub(crate) struct BootstrapArguments {
     #[arg(long, default_value_t)]
     algorithm: Algorithm,
     /// The lifetime of the nodes' certificates. The nodes renew them halfway through it
-    #[arg(long, value_name = "DURATION", default_value = "730d", value_parser = pki::internal::lifetime)]
+    #[arg(long, value_name = "DURATION", default_value = "730d", value_parser = pki::lifetime)]
     valid_for: Duration,
     /// How a node with an empty data directory knows that the cluster is new
     #[arg(long, value_name = "MODE", value_enum, default_value_t)]

@@ -8,7 +8,7 @@ use anyhow::Context;
 use clap::{Subcommand, ValueEnum};
 use raft::GroupId;
 use raftkv::config::{Configuration, FILE_NAME};
-use replica::internal::exit::{CORRUPTION, UNSAFE, USAGE};
+use replica::errors::exit::{CORRUPTION, UNSAFE, USAGE};
 use serde_json::{Value, json};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};

@@ -17,9 +17,9 @@ pub(crate) mod start;
 
 use anyhow::Context;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use protocol::internal::formats::wrapped;
-use raftkv::internal::log_output::LogOutput;
-use replica::internal::exit::{CORRUPTION, ExitStatus, OTHER, TLS};
+use protocol::formats::wrapped;
+use raftkv::log_output::LogOutput;
+use replica::errors::exit::{CORRUPTION, ExitStatus, OTHER, TLS};
 use std::io::Write;
 use tokio::runtime::Runtime;
 

@@ -6,8 +6,8 @@ use client::Client;
 use raft::NodeId;
 use raftkv::StartError;
 use raftkv::config::{Configuration, FILE_NAME};
-use raftkv::internal::launch::preflight;
-use replica::internal::exit::USAGE;
+use raftkv::launch::preflight;
+use replica::errors::exit::USAGE;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -104,5 +104,5 @@ pub(super) fn become_owner(config: &Configuration) -> Result<(), Failure> {
 
 /// Creates a client that authenticates with the node's own certificate.
 pub(super) fn client(config: &Configuration, endpoints: impl IntoIterator<Item = String>) -> Result<Client, Failure> {
-    Ok(Client::builder().endpoints(endpoints).credentials(raftkv::internal::credentials_of(config)?).build()?)
+    Ok(Client::builder().endpoints(endpoints).credentials(raftkv::credentials_of(config)?).build()?)
 }

@@ -1,15 +1,16 @@
 //! `raftkv readdress`: writes new member addresses to the configuration, and records them for
-//! [`replica::internal::moves`].
+//! [`replica::cluster::moves`].
 
 use super::node::{NodeArguments, data_dir};
 use super::{Failure, tell};
 use anyhow::{Context, anyhow, ensure};
 use raftkv::StartError;
-use raftkv::config::{Configuration, check_address, check_new_address};
+use raftkv::config::Configuration;
 use raftkv::provision::{NodeSpec, listen_ip};
-use replica::internal::directory::MemberDirectory;
-use replica::internal::exit::USAGE;
-use replica::internal::moves::{self, Addresses, Move, MovesNote};
+use replica::cluster::address::{check_address, check_new_address};
+use replica::cluster::directory::MemberDirectory;
+use replica::cluster::moves::{self, Addresses, Move, MovesNote};
+use replica::errors::exit::USAGE;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -63,14 +64,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 /// Writes the moves to the configuration at `path` and to the data directory of a stopped node.
 pub(super) fn write(config: &Configuration, path: &Path, moves: &[Move]) -> Result<(), Failure> {
     let data = data_dir(config)?;
-    let text = edited_config(&pki::internal::small_file::read_to_string(path)?, config, moves)?;
+    let text = edited_config(&pki::small_file::read_to_string(path)?, config, moves)?;
     Configuration::parse(&text, path).map_err(|cause| Failure::new(USAGE, anyhow!("nothing was changed: {cause}")))?;
     let again = |path: &Path| format!("cannot write to {}; fix that and retry", path.display());
     let note = MovesNote::new(Arc::new(RealDisk::create(data)?));
     let earlier = note.read()?;
     let kept = earlier.iter().filter(|old| moves.iter().all(|new| new.name != old.name));
     write_note(&note, data, &kept.chain(moves).cloned().collect::<Vec<_>>()).with_context(|| again(data))?;
-    if let Err(cause) = pki::internal::atomic_file::replace(path, &text) {
+    if let Err(cause) = pki::atomic_file::replace(path, &text) {
         // If this rollback fails too, the next attempt still fixes both files.
         let _undone = write_note(&note, data, &earlier);
         return Err(cause).context(again(path))?;

@@ -1,5 +1,5 @@
 //! `raftkv repair`: declares a node's data lost, and runs the node until the other members have
-//! repaired it ([`replica::internal::data_loss`]).
+//! repaired it ([`replica::startup::data_loss`]).
 
 use super::node::{self, NodeArguments, StoppedNode, become_owner};
 use super::{Failure, runtime, tell};
@@ -8,10 +8,10 @@ use client::{MemberStatus, Status};
 use raftkv::config::Configuration;
 use raftkv::status::NodeStatus;
 use raftkv::{NoObserver, Node};
-use replica::internal::data_loss::{DamageNote, Loss, RepairMarker};
-use replica::internal::directory::MemberDirectory;
-use replica::internal::exit::UNSAFE;
-use replica::internal::marker::Marker;
+use replica::cluster::directory::MemberDirectory;
+use replica::disk::marker::Marker;
+use replica::errors::exit::UNSAFE;
+use replica::startup::data_loss::{DamageNote, Loss, RepairMarker};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use storage::state::{RocksOptions, StateStore};

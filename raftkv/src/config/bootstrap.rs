@@ -1,6 +1,6 @@
 //! `[bootstrap]`: how a new cluster is told from a node that has lost its disk.
 
-use replica::internal::incarnation::Bootstrap;
+use replica::startup::incarnation::Bootstrap;
 use serde::{Deserialize, Serialize, Serializer};
 
 /// The section `[bootstrap]`.

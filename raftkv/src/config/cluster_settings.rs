@@ -1,13 +1,13 @@
 //! `[retention]` and `[elections]`, and the values of a file that settings in the cluster override.
 
 use super::{COMPACT_AGE_MAX, ClusterConfig, Configuration, readable_duration};
-use protocol::internal::milliseconds;
-use protocol::internal::operations::Settings;
-use protocol::internal::settings::{Setting, SettingValues};
-use replica::internal::driver::FileSettings;
+use protocol::kv::milliseconds;
+use protocol::proto::operations::Settings;
+use protocol::settings::{Setting, SettingValues};
+use replica::consensus::driver::FileSettings;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
-use storage::internal::StoredSettings;
+use storage::payload::StoredSettings;
 
 /// The section `[retention]`: how far history gives way when space runs short. The leader's values
 /// apply, unless others are set in the cluster.
@@ -36,7 +36,6 @@ pub struct ElectionsConfig {
 
 /// The sections of a file that a restored cluster and a new member inherit.
 #[derive(Debug, Clone)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct RecordedSettings {
     /// The section `[cluster]`.
     pub cluster: ClusterConfig,

@@ -9,8 +9,9 @@ use super::{AccessLogConfig, ApiConfig, BootstrapConfig, ClusterConfig, LimitsCo
 use super::{ElectionsConfig, NetworkConfig, ResourcesConfig, RetentionConfig, StorageConfig};
 use crate::provision::NodeSpec;
 use anyhow::{Context, anyhow, bail};
-use protocol::internal::formats::{parse_count, parse_duration, parse_size, parse_switch};
-use protocol::internal::{milliseconds, settings};
+use protocol::formats::{parse_count, parse_duration, parse_size, parse_switch};
+use protocol::kv::milliseconds;
+use protocol::settings;
 use serde::de::{DeserializeOwned, Deserializer, Error as _, Visitor};
 use std::ffi::OsString;
 use std::time::Duration;

@@ -22,8 +22,8 @@ impl Configuration {
     /// # Errors
     /// Fails if the file cannot be read, or for the same reasons as [`Configuration::parse`].
     pub fn load(path: &Path) -> Result<Configuration, ConfigError> {
-        let text = pki::internal::small_file::read_to_string(path)
-            .map_err(|source| ConfigError::Read { path: path.into(), source })?;
+        let text =
+            pki::small_file::read_to_string(path).map_err(|source| ConfigError::Read { path: path.into(), source })?;
         Ok(Configuration::parse(&text, path)?.relative_to(path))
     }
 
@@ -35,7 +35,7 @@ impl Configuration {
     #[doc(hidden)]
     pub fn load_with_environment(path: &Path) -> anyhow::Result<Configuration> {
         let environment = Environment::read(std::env::vars_os())?;
-        let text = match pki::internal::small_file::read_to_string(path) {
+        let text = match pki::small_file::read_to_string(path) {
             Err(error) if error.kind() == ErrorKind::NotFound && environment.variable_of("cluster.id").is_some() => {
                 String::new()
             }

@@ -6,13 +6,12 @@
 //! affects only new requests.
 
 use super::within;
-use replica::internal::requests::RequestLimits;
+use replica::serving::requests::RequestLimits;
 use serde::{Deserialize, Serialize};
 
 /// The limits on transactions, leases and sessions in the section `[cluster.limits]`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LimitsConfig {
     /// The maximum number of comparisons and operations in a transaction, including nested
     /// transactions. 1 to 16,384; default 1,024.
@@ -67,12 +66,7 @@ impl LimitsConfig {
     /// Checks the bounds. An error names the key and the allowed values.
     pub(super) fn check(&self) -> Result<(), (&'static str, String)> {
         let operations_max = self.transaction_operations_max.into();
-        within(
-            "cluster.limits.transaction_operations_max",
-            operations_max,
-            1,
-            protocol::internal::formats::PARTS_MAX as u64,
-        )?;
+        within("cluster.limits.transaction_operations_max", operations_max, 1, protocol::formats::PARTS_MAX as u64)?;
         within("cluster.limits.leases_max", self.leases_max.into(), 1, 10_000_000)?;
         within("cluster.limits.lease_keys_max", self.lease_keys_max.into(), 1, 100_000)?;
         within("cluster.limits.sessions_max", self.sessions_max.into(), 1, 1_000_000)?;

@@ -13,7 +13,8 @@ pub(crate) mod cluster_settings;
 pub(crate) mod environment;
 mod file;
 mod limits;
-pub(crate) mod listeners;
+#[doc(hidden)]
+pub mod listeners;
 mod network;
 mod resources;
 mod sections;
@@ -21,25 +22,31 @@ pub(crate) mod volume;
 
 pub use access_log::AccessLogConfig;
 pub use api::ApiConfig;
-pub(crate) use api::api_name;
 pub use bootstrap::BootstrapConfig;
 pub use cluster_settings::{ElectionsConfig, RetentionConfig};
 pub use limits::LimitsConfig;
 pub(crate) use network::NetworkConfig;
-pub use replica::internal::address::{check_address, check_new_address, is_new_node_name, is_node_name};
-pub use replica::internal::error::ConfigError;
 pub use resources::ResourcesConfig;
 pub(crate) use resources::{GivenSizes, MemoryPlan, log_retained_mib_max};
+// Only the `raftkv` program uses these items.
+#[doc(hidden)]
+pub use {
+    api::api_name,
+    cluster_settings::RecordedSettings,
+    environment::{check_environment, host_name, is_named_after},
+};
 
 use raft::{Membership, NodeId};
-use replica::internal::directory::{DirectoryMember, MemberDirectory};
-use replica::internal::driver::SpaceLimits;
-use replica::internal::requests::RequestLimits;
+use replica::cluster::address::{check_address, check_new_address, is_node_name};
+use replica::cluster::directory::{DirectoryMember, MemberDirectory};
+use replica::consensus::driver::SpaceLimits;
+use replica::errors::error::ConfigError;
+use replica::serving::requests::RequestLimits;
 use serde::{Deserialize, Serialize};
 use std::net::{Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use storage::state::{STATE_FORMAT, STATE_FORMAT_OLDEST};
+use storage::format::{STATE_FORMAT, STATE_FORMAT_OLDEST};
 
 /// The part of the uncommitted bytes that is left for renewals, and for small writes that pass a full window.
 const UNCOMMITTED_RESERVE_BYTES: usize = 3 << 20;
@@ -86,7 +93,6 @@ pub struct Configuration {
 /// Settings that must be the same on every node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ClusterConfig {
     /// The cluster's name, also in certificates: 1 to 63 characters of `a-z`, `0-9` and `-`.
     pub id: String,
@@ -179,7 +185,6 @@ mod readable_duration {
 /// A member's identity and advertised addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct MemberConfig {
     /// The member's ID, which also appears in its certificate. It is not zero, and is never reused.
     pub id: u64,
@@ -194,7 +199,6 @@ pub struct MemberConfig {
 /// The node's own identity and addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct NodeConfig {
     /// The node's member ID.
     pub id: u64,
@@ -238,7 +242,6 @@ pub struct NodeConfig {
 /// Paths of the certificates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct TlsConfig {
     /// The cluster's certificate authority. Default `ca.crt`.
     #[serde(default = "default_ca")]
@@ -263,7 +266,6 @@ pub struct TlsConfig {
 /// Sizes on disk and in memory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct StorageConfig {
     /// The size of one log segment, in MiB. 1 to 1,024; default 64.
     pub log_segment_mib: u64,
@@ -308,11 +310,10 @@ impl Default for StorageConfig {
 /// The node's log output, on stderr.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LoggingConfig {
     /// `text` or `json`. Default `text`.
     pub format: LogFormat,
-    /// `error`, `warn`, `info`, `debug`, `trace`, or a filter such as `info,replica::internal::driver=debug`.
+    /// `error`, `warn`, `info`, `debug`, `trace`, or a filter such as `info,replica::consensus::driver=debug`.
     /// Default `info`.
     pub level: String,
 }
@@ -326,7 +327,6 @@ impl Default for LoggingConfig {
 /// The format of a log line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum LogFormat {
     /// Human-readable text.
     Text,
@@ -521,7 +521,7 @@ impl Configuration {
         within("storage.log_retained_mib", self.storage.log_retained_mib, 4, 1 << 20)?;
         within("storage.block_cache_mib", self.storage.block_cache_mib, 8, 1 << 20)?;
         within("storage.write_buffer_mib", self.storage.write_buffer_mib, 4, 4096)?;
-        if let Err(error) = cluster.id.parse::<transport::ClusterId>() {
+        if let Err(error) = cluster.id.parse::<pki::ClusterId>() {
             return Err(("cluster.id", error.to_string()));
         }
         if let Some(http) = self.node.listen_http

@@ -1,7 +1,7 @@
 //! `[network]`: how a node reaches the other members.
 
 use serde::{Deserialize, Serialize};
-use transport::internal::PathOrder;
+use transport::PathOrder;
 
 /// The section `[network]`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 //! (`docs/operations/sizing.md`).
 
 use super::{StorageConfig, within};
-use replica::internal::Capacity;
+use replica::serving::requests::Capacity;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::path::Path;

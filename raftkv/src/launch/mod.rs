@@ -13,8 +13,6 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
-pub use replica::internal::promotion::promotion_key;
-
 /// The number of lines that [`log_tail`] returns.
 const LOG_LINES: usize = 15;
 /// How much of the end of a log is read for those lines.

@@ -3,9 +3,9 @@
 use crate::config::Configuration;
 use crate::config::volume::DataVolume;
 use crate::node::certificates::Certificates;
-use replica::internal::error::StartError;
-use replica::internal::reserve::{REWRITE_BYTES_MAX, working_bytes};
-use transport::proto::admin as wire;
+use protocol::proto::admin as wire;
+use replica::disk::reserve::{REWRITE_BYTES_MAX, working_bytes};
+use replica::errors::error::StartError;
 
 /// Loads the certificates and keys that the node would use, and describes the certificates.
 ///

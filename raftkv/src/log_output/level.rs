@@ -1,12 +1,12 @@
 //! Changes the filter of the process's log for a limited time.
 
 use parking_lot::Mutex;
-use protocol::internal::milliseconds;
-use protocol::internal::operations::{LogLevel, LogLevelChange};
-use replica::internal::requests::{Refused, error};
+use protocol::kv::milliseconds;
+use protocol::proto::client::ErrorCode;
+use protocol::proto::operations::{LogLevel, LogLevelChange};
+use replica::serving::requests::{Refused, error};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
-use transport::proto::client::ErrorCode;
 
 /// A verbose log that was forgotten must not fill the disk.
 const DURATION_MAX: Duration = Duration::from_secs(24 * 3600);

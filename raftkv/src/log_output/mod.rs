@@ -29,7 +29,6 @@ struct Queue {
 
 /// A writer for standard error that uses the queue once [`start`] has been called. Each write must
 /// consist of whole lines.
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct LogOutput;
 
 impl Write for LogOutput {

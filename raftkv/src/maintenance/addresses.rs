@@ -1,15 +1,16 @@
-//! Commits the addresses that `raftkv readdress` has recorded ([`replica::internal::moves`]).
+//! Commits the addresses that `raftkv readdress` has recorded ([`replica::cluster::moves`]).
 
 use crate::node::blocking::blocking;
 use crate::service::executor::Executor;
+use protocol::Request;
+use protocol::proto::client as wire;
 use raft::NodeId;
-use replica::internal::access::Requester;
-use replica::internal::members::Members;
-use replica::internal::moves::MovesNote;
+use replica::cluster::members::Members;
+use replica::cluster::moves::MovesNote;
+use replica::serving::access::Requester;
 use std::sync::Arc;
 use std::time::Duration;
-use transport::proto::client as wire;
-use transport::{PeerLinks, Request};
+use transport::PeerLinks;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 

@@ -1,26 +1,27 @@
 //! Keeps the certificates of a node valid: reloads changed files, renews certificates, warns before
 //! they expire, and signs the certificates of other members.
 
-use crate::config::check_address;
 use crate::node::blocking::blocking;
 use crate::node::certificates::{Certificates, InUse, NewKeys, NodeProfile, Part, Texts};
 use crate::service::executor::Executor;
 use anyhow::{bail, ensure};
 use futures_util::future::join_all;
+use pki::BACKDATED_BY;
 use prost::Message;
-use protocol::internal::formats::{expiry, unix_seconds};
+use protocol::formats::{expiry, unix_seconds};
+use protocol::proto::admin as wire;
+use protocol::proto::admin::request::Kind;
+use protocol::proto::client::ErrorCode;
 use raft::NodeId;
-use replica::internal::gate::Refusal;
-use replica::internal::members::Standing;
-use replica::internal::{ask, is_voter};
+use replica::cluster::address::check_address;
+use replica::cluster::members::Standing;
+use replica::maintenance::{ask, is_voter};
+use replica::serving::refusal::Refusal;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::time::timeout;
-use transport::BACKDATED_BY;
-use transport::internal::Renewal;
-use transport::proto::admin::{self as wire, request::Kind};
-use transport::proto::client::ErrorCode;
+use transport::Renewal;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The backoff after a failed attempt doubles up to this limit.
@@ -57,7 +58,7 @@ impl Renewer {
         let in_use = self.certificates.in_use();
         let authority = in_use.issuer().ok_or_else(|| no_issuer(&in_use))?;
         let renewal = Renewal { authority, trusted: None, leaves: Some(in_use.lifetime()), issuer: false };
-        renewal.certify(node, keys).map_err(|cause| Refusal::new(ErrorCode::Invalid, cause.to_string()))
+        renewal.certify(node.0, keys).map_err(|cause| Refusal::new(ErrorCode::Invalid, cause.to_string()))
     }
 
     /// Returns the issuing certificate and its key, if the member is a voter.

@@ -9,19 +9,19 @@ use crate::metrics::Metrics;
 use crate::service::executor::Executor;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use protocol::proto::admin::{HashRound, Hashes};
+use protocol::proto::client::ErrorCode;
 use raft::NodeId;
-use replica::internal::Maintainer;
-use replica::internal::consistency::{self, own_hashes, record_divergence};
-use replica::internal::gate::Refusal;
-use replica::internal::marker::Marker;
+use replica::disk::marker::Marker;
+use replica::maintenance::Maintainer;
+use replica::maintenance::consistency::{self, own_hashes, record_divergence};
+use replica::serving::refusal::Refusal;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
-use transport::proto::admin::{HashRound, Hashes};
-use transport::proto::client::ErrorCode;
 
 /// The minimum time from startup, or from the previous round, to the next round.
 const INTERVAL_MIN: Duration = Duration::from_secs(15);

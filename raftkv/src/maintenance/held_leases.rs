@@ -5,13 +5,13 @@
 
 use crate::service::executor::Executor;
 use futures_util::future::join_all;
-use protocol::internal::control::{CutOver, Empty, SourceMember, cut_over, request};
-use replica::internal::control::execute;
-use replica::internal::migration::{EtcdLiveness, Liveness, Probe, source};
+use protocol::proto::control::{CutOver, Empty, SourceMember, cut_over, request};
+use replica::cluster::migration::{EtcdLiveness, Liveness, Probe, source};
+use replica::serving::control::execute;
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
-use storage::internal::{CutOver as CutOverState, CutOverStage};
+use storage::state::{CutOver as CutOverState, CutOverStage};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};

@@ -1,4 +1,4 @@
-//! The leader's side of [invitations](pki::internal::invitation): it issues certificates in exchange for a
+//! The leader's side of [invitations](pki::invitation): it issues certificates in exchange for a
 //! token, and promotes the nodes that joined with a token.
 //!
 //! The leader first binds a token to the public keys that were presented with the token. Every
@@ -9,22 +9,23 @@ use crate::node::certificates::Certificates;
 use crate::service::executor::Executor;
 use crate::service::gate::Ticket;
 use bytes::Bytes;
-use pki::internal::invitation::{InvitationRow, InvitedMember, NO_JOIN_DURING_ROTATION, key_of};
+use pki::invitation::{InvitationRow, InvitedMember, NO_JOIN_DURING_ROTATION, key_of};
+use pki::{Holder, LEAF_VALIDITY, PkiError, PublicKey, Validity};
 use prost::Message;
-use protocol::internal::formats::unix_seconds;
+use protocol::formats::unix_seconds;
 use protocol::kv::{Get, Put};
+use protocol::proto::admin::{EnrolReply, EnrolRequest};
+use protocol::proto::client::member_edit::Kind;
+use protocol::proto::client::{self as wire, ErrorCode};
+use protocol::{Request, Response};
 use raft::NodeId;
-use replica::internal::access::Requester;
-use replica::internal::driver::WriteRefusal;
-use replica::internal::gate::Refusal;
-use replica::internal::is_voter;
-use replica::internal::promotion;
-use replica::internal::requests::write_refused;
+use replica::consensus::driver::WriteRefusal;
+use replica::maintenance::{is_voter, promotion};
+use replica::serving::access::Requester;
+use replica::serving::refusal::Refusal;
+use replica::serving::requests::write_refused;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
-use transport::proto::admin::{EnrolReply, EnrolRequest};
-use transport::proto::client::{self as wire, ErrorCode, member_edit::Kind};
-use transport::{Holder, LEAF_VALIDITY, PkiError, PublicKey, Request, Response, Validity};
 
 const PROMOTION_INTERVAL: Duration = Duration::from_millis(500);
 

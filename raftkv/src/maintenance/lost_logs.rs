@@ -3,8 +3,8 @@
 
 use crate::node::host::LostLog;
 use crate::service::executor::Executor;
-use protocol::internal::operations::Request;
-use protocol::internal::operations::request::Kind;
+use protocol::proto::operations::Request;
+use protocol::proto::operations::request::Kind;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::Receiver;

@@ -5,8 +5,8 @@ use crate::config::listeners::{Listener, Plaintext, api_listeners};
 use crate::node::certificates::Certificates;
 use crate::service::executor::Executor;
 use crate::service::listeners::{Listeners, try_address};
-use protocol::internal::control as wire;
-use protocol::internal::settings::Setting;
+use protocol::proto::control as wire;
+use protocol::settings::Setting;
 use std::io::ErrorKind;
 
 /// Adds the settings that can change at any time.

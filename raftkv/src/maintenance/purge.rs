@@ -8,13 +8,12 @@ use crate::node::blocking::blocking;
 use crate::service::local_node::LocalNode;
 use anyhow::{Context, bail};
 use parking_lot::Mutex;
-use protocol::internal::operations::Purge;
-use replica::internal::driver::Input;
+use protocol::proto::operations::Purge;
+use replica::consensus::driver::Input;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use storage::internal::{PurgeProgress, StatePurge};
-use storage::state::StateReader;
+use storage::state::{PurgeProgress, StatePurge, StateReader};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 

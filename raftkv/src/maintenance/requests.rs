@@ -6,19 +6,21 @@ use crate::node::blocking::blocking;
 use crate::service::gate::{Caller, Intent, Operation, Principal, Refusal, Ticket};
 use bytes::Bytes;
 use prost::Message;
-use protocol::internal::control::{self, request::Kind as Control};
-use protocol::internal::maintenance::{MaintenanceRequest, REQUEST_BYTES_MAX, unsupported};
-use protocol::internal::operations::{self, LogPart, request::Kind as Operate};
+use protocol::maintenance::{MaintenanceRequest, REQUEST_BYTES_MAX, unsupported};
+use protocol::proto::admin::request::Kind as Admin;
+use protocol::proto::client::ErrorCode;
+use protocol::proto::control::request::Kind as Control;
+use protocol::proto::operations::request::Kind as Operate;
+use protocol::proto::operations::{self, LogPart};
+use protocol::proto::{admin, control};
 use raft::{LogRange, NodeId, RepairId};
-use replica::internal::access::Permissions;
-use replica::internal::driver::Input;
-use replica::internal::requests::ReadLevel;
-use replica::internal::{history, undo};
+use replica::consensus::driver::Input;
+use replica::serving::access::Permissions;
+use replica::serving::requests::ReadLevel;
+use replica::serving::{history, undo};
 use std::sync::Arc;
 use std::time::Instant;
 use transport::AdminError;
-use transport::proto::admin::{self, request::Kind as Admin};
-use transport::proto::client::ErrorCode;
 
 /// An encoded reply.
 type Reply = Result<Vec<u8>, Refusal>;
@@ -107,10 +109,10 @@ impl Maintenance {
         }
         if let Control::CopyPassword(password) = &request {
             let sender = Permissions::of(ticket.admitted.requester());
-            let reply = replica::internal::control::copy_password(&**self.executor.service.host(), &sender, password);
+            let reply = replica::serving::control::copy_password(&**self.executor.service.host(), &sender, password);
             return Ok(reply.await?.encode_to_vec());
         }
-        let reply = replica::internal::control::execute(&self.executor.service, &request).await?;
+        let reply = replica::serving::control::execute(&self.executor.service, &request).await?;
         self.has_controlled.notify_one();
         Ok(reply.encode_to_vec())
     }

@@ -1,8 +1,8 @@
 //! What a running node has found wrong with its files (`docs/decisions/0041-scrubbing.md`).
 
 use parking_lot::{Mutex, MutexGuard};
-use replica::internal::exit::state_is_damaged;
-use replica::internal::failure::NodeFailure;
+use replica::errors::exit::state_is_damaged;
+use replica::errors::failure::NodeFailure;
 use std::path::PathBuf;
 use std::time::Instant;
 use storage::state::StateError;

@@ -11,7 +11,7 @@
 
 use parking_lot::Mutex;
 use raft::NodeId;
-use replica::internal::shared_state::Published;
+use replica::consensus::shared_state::Published;
 use std::collections::{BTreeMap, VecDeque};
 
 /// The number of hashes to remember. Under full load, a node applies a few thousand batches per

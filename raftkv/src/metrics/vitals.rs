@@ -1,8 +1,8 @@
 //! What the node's threads report about their own condition, for the verdict on its health.
 
 use parking_lot::Mutex;
-use protocol::internal::operations::SpaceNeed;
-use replica::internal::driver::Measurements;
+use protocol::proto::operations::SpaceNeed;
+use replica::consensus::driver::Measurements;
 use std::collections::VecDeque;
 use std::iter::once;
 use std::time::{Duration, Instant};

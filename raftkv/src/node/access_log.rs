@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 use tokio::sync::Notify;
-use transport::internal::LogLimit;
+use transport::LogLimit;
 
 const QUEUE_BYTES_MAX: usize = 4 << 20;
 /// A file of this size is renamed to `NAME.1`, which replaces the previous such file.
@@ -51,13 +51,7 @@ impl AccessLog {
             error: Mutex::default(),
         };
         let configuration = toml::from_str::<Value>(&config.text()).ok();
-        log.record(
-            None,
-            None,
-            "start",
-            "ok",
-            &json!({ "version": crate::internal::VERSION, "settings": configuration }),
-        );
+        log.record(None, None, "start", "ok", &json!({ "version": crate::VERSION, "settings": configuration }));
         log
     }
 

@@ -7,7 +7,7 @@
 
 use parking_lot::{Mutex, MutexGuard};
 use raft::LogIndex;
-use replica::internal::shared_state::SharedState;
+use replica::consensus::shared_state::SharedState;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering, fence};
@@ -130,7 +130,7 @@ impl Drop for Registration<'_> {
 mod tests {
     use super::*;
     use raft::{Entry, EntryKind, Membership, Term};
-    use storage::internal::{BatchEncoder, Command, Put};
+    use storage::payload::{BatchEncoder, Command, Put};
     use storage::state::{Bootstrap, RocksEngine, RocksOptions, StateMachine};
 
     #[tokio::test]

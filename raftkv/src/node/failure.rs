@@ -5,9 +5,9 @@
 //! (`docs/decisions/0041-scrubbing.md`).
 
 use crate::metrics::findings::Findings;
-use replica::internal::exit::state_is_damaged;
-use replica::internal::failure::NodeFailure;
-use replica::internal::members::Members;
+use replica::cluster::members::Members;
+use replica::errors::exit::state_is_damaged;
+use replica::errors::failure::NodeFailure;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 

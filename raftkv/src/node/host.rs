@@ -17,22 +17,23 @@ use bytes::Bytes;
 use flume::Sender;
 use parking_lot::Mutex;
 use proof::{SignedVote, Vote};
-use protocol::internal::replica::ReplicaMessage;
+use protocol::proto::replica::ReplicaMessage;
 use raft::{
     Changed, FetchSnapshot, InstallSnapshot, Instant, Load, LogIndex, LogPosition, Membership, Message, NodeId,
     RepairId, Role, Term,
 };
-use replica::internal::data_loss::RepairMarker;
-use replica::internal::driver::{ApplyJob, Host, Input, Measurements, PersistJob, ReadWaiter};
-use replica::internal::driver::{EarlyRenewals, Readiness};
-use replica::internal::failure::NodeFailure;
-use replica::internal::linked_members::{LinkedMembers, REMOVED_LINK_GRACE};
-use replica::internal::marker::InstallIntent;
-use replica::internal::members::{Members, Standing};
-use replica::internal::shared_state::SharedState;
+use replica::cluster::linked_members::{LinkedMembers, REMOVED_LINK_GRACE};
+use replica::cluster::members::{Members, Standing};
+use replica::consensus::driver::{
+    ApplyJob, EarlyRenewals, Host, Input, Measurements, PersistJob, ReadWaiter, Readiness,
+};
+use replica::consensus::shared_state::SharedState;
+use replica::disk::marker::InstallIntent;
+use replica::errors::failure::NodeFailure;
+use replica::startup::data_loss::RepairMarker;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use storage::internal::PurgeStep;
+use storage::wal::PurgeStep;
 use tokio::sync::{mpsc, watch};
 use transport::PeerTransport;
 

@@ -6,7 +6,7 @@
 //! messages from peers.
 
 use parking_lot::{Mutex, MutexGuard};
-use replica::internal::driver::Input;
+use replica::consensus::driver::Input;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -24,7 +24,6 @@ pub trait Observer: Send {
 
 /// An observer that does nothing.
 #[derive(Debug, Clone, Copy, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct NoObserver;
 
 impl Observer for NoObserver {}

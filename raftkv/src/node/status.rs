@@ -5,20 +5,19 @@ use crate::config::{Configuration, MemberConfig};
 use crate::node::inbox::Inbox;
 use crate::node::peers::removal::Removal;
 use crate::node::threads::reads::ReadQueue;
+use protocol::proto::client as wire;
 use raft::Role;
-use replica::internal::driver::{DriverStatus, Input, ReadWaiter};
-use replica::internal::members::Standing;
-use replica::internal::shared_state::SharedState;
+use replica::cluster::members::Standing;
+use replica::consensus::driver::{DriverStatus, Input, ReadWaiter};
+use replica::consensus::shared_state::SharedState;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use storage::state::RocksStatistics;
 use tokio::sync::oneshot;
 use transport::Credentials;
-use transport::proto::client as wire;
 
 /// A node's status at one moment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct NodeStatus {
     /// The cluster.
     pub cluster: String,
@@ -202,7 +201,7 @@ impl StatusReporter {
             cluster: self.cluster.clone(),
             node: driver.id.0,
             name: self.own.name.clone(),
-            version: crate::internal::VERSION.to_owned(),
+            version: crate::VERSION.to_owned(),
             role: role_name(driver.role).to_owned(),
             standing: self.removal.standing().name().to_owned(),
             term: driver.term.0,

@@ -5,11 +5,11 @@
 
 use bytes::Bytes;
 use prost::Message;
-use protocol::internal::formats::{event_json, event_of};
+use protocol::formats::{event_json, event_of};
+use protocol::proto::client as wire;
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 use transport::EncodedWatchEvent;
-use transport::proto::client as wire;
 
 /// A change of one key. Clones share everything.
 #[derive(Clone)]

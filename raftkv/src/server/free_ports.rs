@@ -2,7 +2,7 @@
 
 use crate::config::Configuration;
 use crate::config::listeners::api_listeners;
-use replica::internal::error::StartError;
+use replica::errors::error::StartError;
 use std::io::{self, ErrorKind};
 use std::net::{TcpListener, UdpSocket};
 use std::time::Duration;

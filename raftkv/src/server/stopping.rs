@@ -1,4 +1,4 @@
-//! The steps of a graceful shutdown. [`replica::internal::shutdown`] decides their order.
+//! The steps of a graceful shutdown. [`replica::consensus::shutdown`] decides their order.
 
 use super::Node;
 use crate::api::http::ApiListener;
@@ -6,10 +6,10 @@ use crate::node::blocking::blocking;
 use crate::service::draining::DRAIN_TIME_MAX;
 use futures_util::future::{FutureExt, OptionFuture};
 use raft::Role;
-use replica::internal::driver::{Input, TransferRefusal};
-use replica::internal::failure::NodeFailure;
-use replica::internal::shutdown::ShuttingDown;
-use replica::internal::shutdown_note::ShutdownNote;
+use replica::consensus::driver::{Input, TransferRefusal};
+use replica::consensus::shutdown::ShuttingDown;
+use replica::disk::shutdown_note::ShutdownNote;
+use replica::errors::failure::NodeFailure;
 use tokio::sync::oneshot;
 
 /// A server that is shutting down.

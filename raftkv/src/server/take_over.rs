@@ -5,7 +5,7 @@ use crate::service::local_node::LocalNode;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use storage::internal::{CutOver, CutOverStage, MigrationPhase};
+use storage::state::{CutOver, CutOverStage, MigrationPhase};
 use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 

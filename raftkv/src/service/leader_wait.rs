@@ -9,11 +9,11 @@
 //! request sets its own timeout. At most [`WAITING_MAX`] requests wait at once, and further
 //! requests get an immediate response.
 
+use protocol::proto::client as wire;
 use raft::Changed;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
-use transport::proto::client as wire;
 
 /// The maximum number of waiting requests.
 const WAITING_MAX: usize = 4096;

@@ -3,8 +3,8 @@
 use crate::config::Configuration;
 use crate::config::listeners::{Listener, api_listeners};
 use parking_lot::Mutex;
-use protocol::internal::health::Observation;
-use replica::internal::marker::Marker;
+use protocol::proto::operations::Observation;
+use replica::disk::marker::Marker;
 use rustix::io::Errno;
 use std::collections::BTreeMap;
 use std::io;

@@ -18,20 +18,19 @@ use crate::node::peers::removal::Removal;
 use crate::node::status::StatusReporter;
 use crate::node::threads::reads::ReadQueue;
 use crate::node::threads::watches::WatchHub;
-use protocol::internal::Source;
-use protocol::internal::operations::Load;
-use protocol::internal::sharing::{Account, Ledger, Reservation};
+use protocol::proto::operations::Load;
+use protocol::sharing::{Account, Ledger, Reservation, Source};
 use raft::{Changed, NodeId};
-use replica::internal::exit::state_is_damaged;
-use replica::internal::failure::NodeFailure;
-use replica::internal::members::Members;
-use replica::internal::shared_state::SharedState;
+use replica::cluster::members::Members;
+use replica::consensus::shared_state::SharedState;
+use replica::errors::exit::state_is_damaged;
+use replica::errors::failure::NodeFailure;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use storage::state::{ReadError, StateError};
 use storage::wal::LogReader;
 use tokio::sync::watch;
-use transport::internal::PathOrder;
+use transport::PathOrder;
 
 /// The queues to the threads of this node, and what these threads publish.
 pub(crate) struct LocalNode {

@@ -15,18 +15,18 @@
 use super::local_node::LocalNode;
 use super::sharing::background;
 use super::sharing::pressure::Pressure;
-use protocol::internal::sharing::{Machine, Reservation, Resource};
-use replica::internal::access::Permissions;
-use replica::internal::requests::{Query, QueryError, Refused, RequestLimits, error, read_failed};
-use replica::internal::service::{Answer, SMALL_RESPONSE_BYTES_MAX};
+use protocol::Response;
+use protocol::proto::client::ErrorCode;
+use protocol::sharing::{Machine, Reservation, Resource};
+use replica::serving::access::Permissions;
+use replica::serving::requests::{Query, QueryError, Refused, RequestLimits, error, read_failed};
+use replica::serving::service::{Answer, SMALL_RESPONSE_BYTES_MAX};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use storage::state::{ReadBudget, ReadError};
 use tokio::time::timeout;
-use transport::Response;
-use transport::internal::value_bytes;
-use transport::proto::client::ErrorCode;
+use transport::value_bytes;
 
 /// The budget on a read thread, in rows, which lasts about a millisecond. A long row counts as
 /// several rows.

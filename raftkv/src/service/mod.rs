@@ -1,4 +1,4 @@
-//! The server's side of the [service](replica::internal::service): the steps through which the requests of
+//! The server's side of the [service](replica::serving::service): the steps through which the requests of
 //! all APIs pass, and everything that only the process knows.
 
 pub(crate) mod draining;

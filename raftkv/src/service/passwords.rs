@@ -11,14 +11,14 @@
 use super::sharing::background;
 use super::sharing::pressure::{MEASURE_INTERVAL, Pressure};
 use argon2::{Argon2, Params, PasswordHasher, PasswordVerifier};
-use protocol::internal::migration::passwords::bcrypt_of;
-use protocol::internal::sharing::{Account, PASSWORD_HASH_BYTES, Resource};
-use replica::internal::requests::{Refused, error};
+use protocol::migration::passwords::bcrypt_of;
+use protocol::proto::client::ErrorCode;
+use protocol::sharing::{Account, PASSWORD_HASH_BYTES, Resource};
+use replica::serving::requests::{Refused, error};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
-use transport::proto::client::ErrorCode;
 
 /// The maximum number of passwords that are waiting or being hashed.
 const WAITING_MAX: usize = 256;
@@ -115,8 +115,8 @@ fn hasher() -> Argon2<'static> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use protocol::internal::migration::passwords::stored_form;
-    use protocol::internal::sharing::{Ledger, Plan};
+    use protocol::migration::passwords::stored_form;
+    use protocol::sharing::{Ledger, Plan};
     use tokio::sync::oneshot;
 
     async fn hashed(passwords: &Passwords, password: &str) -> Result<String, Refused> {

@@ -1,9 +1,9 @@
 //! The settings that are in effect on this node.
 
-use protocol::internal::operations::Settings;
-use protocol::internal::settings::{Setting, SettingValues};
-use replica::internal::driver::FileSettings;
-use replica::internal::shared_state::SharedState;
+use protocol::proto::operations::Settings;
+use protocol::settings::{Setting, SettingValues};
+use replica::consensus::driver::FileSettings;
+use replica::consensus::shared_state::SharedState;
 use std::sync::Arc;
 use std::time::Duration;
 

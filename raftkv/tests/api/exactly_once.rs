@@ -6,13 +6,13 @@
 
 use crate::common::{Cluster, eventually};
 use client::{Range, Scan};
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
 use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use transport::proto::client as wire;
-use transport::{Request, Response};
 
 const WRITERS: u64 = 8;
 

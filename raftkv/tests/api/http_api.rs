@@ -221,7 +221,7 @@ async fn without_a_majority_requests_are_refused_as_unavailable() {
         status["leader"].is_null().then_some(())
     })
     .await;
-    let (_, token, _) = client::internal::token::TokenRow::create("ci".into(), crate::common::DEADLINE);
+    let (_, token, _) = pki::token::TokenRow::create("ci".into(), crate::common::DEADLINE);
     let with_token = Request::get("/v1/kv/a").header("authorization", format!("Bearer {token}"));
     let (put, range, get) = tokio::join!(
         send(&cluster, node, "PUT", "/v1/kv/a", &[], b"1"),
@@ -414,8 +414,8 @@ async fn a_token_replaces_the_certificate_until_it_is_revoked() {
     let mut cluster = Cluster::start(3).await;
     cluster.agreed_leader().await;
     let admin = cluster.client();
-    let (id, token, row) = client::internal::token::TokenRow::create("ci".into(), crate::common::DEADLINE);
-    admin.put((client::internal::token::key_of(&id), serde_json::to_vec(&row).unwrap())).await.unwrap();
+    let (id, token, row) = pki::token::TokenRow::create("ci".into(), crate::common::DEADLINE);
+    admin.put((pki::token::key_of(&id), serde_json::to_vec(&row).unwrap())).await.unwrap();
     let ask = |node, token: &str| {
         let request = Request::put("/v1/kv/a").header("authorization", format!("Bearer {token}"));
         request_as_nobody(&cluster, node, request.body(Body::from("1")).unwrap())
@@ -426,7 +426,7 @@ async fn a_token_replaces_the_certificate_until_it_is_revoked() {
         assert_eq!(ask(node, &token).await.status, 204);
         assert_eq!(ask(node, &other).await.status, 401);
     }
-    admin.delete(client::Delete::key(client::internal::token::key_of(&id))).await.unwrap();
+    admin.delete(client::Delete::key(pki::token::key_of(&id))).await.unwrap();
     let refused = async {
         loop {
             // A follower learns of the change a moment later.

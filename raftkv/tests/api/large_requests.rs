@@ -5,8 +5,8 @@ use crate::common::Cluster;
 use crate::common::https::{grpc, request};
 use etcd_api::etcdserverpb::kv_client::KvClient;
 use etcd_api::etcdserverpb::{RequestOp, TxnRequest};
-use transport::proto::client as wire;
-use transport::{Request, Response};
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
 
 /// Covers the noise of the allocator and the buffers of a connection.
 const SLACK_BYTES: usize = 24 << 20;

@@ -83,8 +83,8 @@ async fn a_transaction_that_makes_no_sense_changes_nothing() {
 
 #[test]
 fn client_and_nodes_agree_on_how_long_a_lease_may_live() {
-    assert_eq!(client::LEASE_TTL_MIN, Duration::from_millis(replica::internal::requests::LEASE_TTL_MS_MIN));
-    assert_eq!(client::LEASE_TTL_MAX, Duration::from_millis(replica::internal::requests::LEASE_TTL_MS_MAX));
+    assert_eq!(client::LEASE_TTL_MIN, Duration::from_millis(replica::serving::requests::LEASE_TTL_MS_MIN));
+    assert_eq!(client::LEASE_TTL_MAX, Duration::from_millis(replica::serving::requests::LEASE_TTL_MS_MAX));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,9 +5,10 @@
 //! automatically.
 
 use crate::common::{Cluster, DEADLINE};
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
 use std::time::{Duration, Instant};
-use transport::proto::client as wire;
-use transport::{ClientConnection, Request, Response};
+use transport::ClientConnection;
 use wire::ErrorCode;
 use wire::operation::Kind;
 

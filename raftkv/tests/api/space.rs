@@ -4,10 +4,10 @@
 use crate::common::{Cluster, DEADLINE, eventually, stderr};
 use bytes::Bytes;
 use client::{Delete, Error, NewLease, Put, Range, Scan, SortBy};
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
 use raftkv::config::FILE_NAME;
 use std::process::Output;
-use transport::proto::client as wire;
-use transport::{Request, Response};
 
 /// Starts a single node with these lines under `[cluster]`.
 async fn start_with(lines: &str) -> Cluster {

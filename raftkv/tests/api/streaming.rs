@@ -6,11 +6,11 @@
 use crate::common::{Cluster, eventually, stderr};
 use bytes::Bytes;
 use client::{Compare, NewLease, Operation, Put, Range, Scan, SortBy, Transaction, Watch, WatchEvent};
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
 use std::io::Read;
 use std::process::Stdio;
 use std::time::Duration;
-use transport::proto::client as wire;
-use transport::{Request, Response};
 
 const VALUE_BYTES: usize = 64 << 10;
 const WRITERS: usize = 16;

@@ -6,11 +6,11 @@
 use crate::common::load::pace;
 use crate::common::{Cluster, DEADLINE, TestNode, eventually};
 use client::{Client, Error, KeyValue, Put, Range, Watch, WatchBatch, WatchEvent, WatchStream};
+use protocol::proto::client as wire;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use transport::proto::client as wire;
 
 async fn soon(watch: &mut WatchStream) -> WatchBatch {
     tokio::time::timeout(DEADLINE, watch.next()).await.expect("the watch goes on").unwrap()

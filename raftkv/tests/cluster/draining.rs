@@ -8,14 +8,14 @@ use etcd_api::etcdserverpb::watch_request::RequestUnion;
 use etcd_api::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use etcd_api::v3electionpb::CampaignRequest;
 use etcd_api::v3electionpb::election_client::ElectionClient;
+use protocol::proto::client as wire;
+use protocol::{CallError, Request, Response};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use tonic::Code;
-use transport::proto::client as wire;
-use transport::{CallError, Request, Response};
 
 async fn http_watch(cluster: &Cluster, node: usize) -> Body {
     stream(cluster, &cluster.nodes[node], hyper::Request::get("/v1/watch?prefix=k").body(Body::empty()).unwrap()).await

@@ -11,14 +11,14 @@ use std::time::Duration;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_runs_a_node() {
     let folder = tempfile::tempdir().unwrap();
-    let port = raftkv::ports::free_runs_of_three(1).unwrap()[0];
+    let port = raftkv::launch::ports::free_runs_of_three(1).unwrap()[0];
     program::example(&folder.path().join("kv"), port).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_stopped_node_can_be_started_at_once_although_the_runtime_is_busy() {
     let folder = tempfile::tempdir().unwrap();
-    let port = raftkv::ports::free_runs_of_three(1).unwrap()[0];
+    let port = raftkv::launch::ports::free_runs_of_three(1).unwrap()[0];
     let nodes = [NodeSpec { name: "n1".to_owned(), host: "127.0.0.1".to_owned(), port }];
     let directories =
         provision(&folder.path().join("kv"), &random_cluster_id(), &nodes, ClusterSettings::default()).unwrap();

@@ -2,7 +2,7 @@
 
 use crate::common::{Cluster, DEADLINE, RAFTKV, eventually};
 use raftkv::config::Configuration;
-use raftkv::ports::free_runs_of_three;
+use raftkv::launch::ports::free_runs_of_three;
 use rustix::process::{Pid, getpriority_process};
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};

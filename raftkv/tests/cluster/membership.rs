@@ -7,13 +7,13 @@ use crate::common::{Cluster, TestNode, eventually, stderr};
 use axum::body::Body;
 use client::{Error, Level, MemberEdit, Range, Scan};
 use hyper::Request;
-use raftkv::ports::free_runs_of_three;
+use protocol::proto::client as wire;
+use raftkv::launch::ports::free_runs_of_three;
 use std::collections::BTreeSet;
 use std::process::Output;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
-use transport::proto::client as wire;
 
 const WRITERS: u64 = 4;
 

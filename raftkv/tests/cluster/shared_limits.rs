@@ -10,10 +10,10 @@ use futures_util::future::join_all;
 use futures_util::stream::{StreamExt, iter, pending};
 use hyper::Request;
 use hyper::client::conn::http2::SendRequest;
+use protocol::proto::client as wire;
 use std::convert::Infallible;
 use std::process::Command;
 use tokio::time::timeout;
-use transport::proto::client as wire;
 use transport::{ClientConnection, ConnectError, WatchError};
 
 fn get(path: &str) -> Request<Body> {

@@ -1,7 +1,7 @@
 //! Tests what a new user meets first: `raftkv run --dev`, and the README's commands in bash and zsh.
 
 use crate::common::{Cluster, eventually, tool};
-use raftkv::ports::free_runs_of_three;
+use raftkv::launch::ports::free_runs_of_three;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::io::{Read, Write};
@@ -71,7 +71,7 @@ async fn a_development_node_serves_local_programs_but_no_web_page_and_keeps_data
 #[test]
 fn a_directory_that_another_command_is_filling_is_not_called_abandoned() {
     let (place, port) = (workplace(), free_runs_of_three(1).unwrap()[0]);
-    let _filling = transport::NewDirectory::begin(&place.path("busy")).unwrap();
+    let _filling = pki::NewDirectory::begin(&place.path("busy")).unwrap();
     for command in [format!("run --dev --port {port}"), "init --node n1=127.0.0.1".to_owned()] {
         place.says(&format!("raftkv {command} --dir busy"), 2, "another command is creating a cluster in busy");
     }

@@ -2,10 +2,10 @@
 
 use crate::common::shell::join_address;
 use crate::common::{Cluster, RAFTKV, TestNode, eventually, stderr};
-use raftkv::ports::free_runs_of_three;
+use pki::{Certificate, Holder};
+use raftkv::launch::ports::free_runs_of_three;
 use std::fs::{self, File};
 use std::process::Command;
-use transport::{Certificate, Holder};
 
 fn api_hosts(node: &TestNode) -> Vec<String> {
     match Certificate::first(&fs::read_to_string(node.folder.join("api.crt")).unwrap()).unwrap().holder() {

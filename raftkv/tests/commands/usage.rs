@@ -2,7 +2,7 @@
 //! 2.
 
 use crate::common::{Cluster, RAFTKV, stderr};
-use raftkv::ports::free_runs_of_three;
+use raftkv::launch::ports::free_runs_of_three;
 use raftkv::provision::{ClusterSettings, NodeSpec, provision, random_cluster_id};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant, SystemTime};
@@ -140,9 +140,9 @@ fn a_certificate_that_cannot_be_used_ends_with_seven() {
 /// are in one file, which is replaced as a whole.
 fn certify(cluster: &Cluster, from: SystemTime) {
     let read = |name: &str| std::fs::read_to_string(cluster.out().join("ca").join(name)).unwrap();
-    let authority = transport::Authority::load(&read("ca.crt"), &read("ca.key")).unwrap();
-    let validity = transport::Validity { from, until: from + HOUR };
-    let issued = authority.issue_node(transport::NodeId(1), validity).unwrap();
+    let authority = pki::Authority::load(&read("ca.crt"), &read("ca.key")).unwrap();
+    let validity = pki::Validity { from, until: from + HOUR };
+    let issued = authority.issue_node(raft::NodeId(1), validity).unwrap();
     let folder = &cluster.nodes[0].folder;
     std::fs::write(folder.join("node.new"), issued.certificate_pem + &issued.key_pem).unwrap();
     std::fs::rename(folder.join("node.new"), folder.join("node.pem")).unwrap();

@@ -18,7 +18,7 @@ pub use programs::{RAFTKV, cli_binary, tool, with_mount};
 use bed::Machine;
 use raftkv::config::{Configuration, FILE_NAME};
 use raftkv::http::fetch_status;
-use raftkv::internal::launch;
+use raftkv::launch;
 use raftkv::status::NodeStatus;
 use std::fs;
 use std::net::SocketAddr;

@@ -1,7 +1,7 @@
 //! A real Prometheus with the alerts in `deploy/`. `scripts/setup prometheus` downloads it.
 
 use super::{Cluster, eventually, tool};
-use raftkv::ports::free_runs_of_three;
+use raftkv::launch::ports::free_runs_of_three;
 use serde_json::Value;
 use std::fs;
 use std::io::{Read, Write};

@@ -2,7 +2,7 @@
 //! admin's settings.
 
 use crate::common::{Cluster, RAFTKV, TestNode, eventually, stderr};
-use raftkv::ports::free_runs_of_three;
+use raftkv::launch::ports::free_runs_of_three;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};

@@ -7,8 +7,8 @@ use etcd_api::etcdserverpb::watch_request::RequestUnion;
 use etcd_api::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use hyper::Request;
 use prost::Message;
+use protocol::proto::client as wire;
 use std::any::Any;
-use transport::proto::client as wire;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum WatchApi {

@@ -6,7 +6,7 @@ use crate::common::{Cluster, RAFTKV, TestNode, eventually, tool};
 use raftkv::config::{Configuration, FILE_NAME};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use storage::state::STATE_FORMAT;
+use storage::format::STATE_FORMAT;
 
 /// The commit of each release, and its newest format.
 const RELEASES: [(&str, u32); 4] = [("48d0830", 4), ("190ac42", 5), ("46cb5d9", 6), ("94bd4dc", 7)];

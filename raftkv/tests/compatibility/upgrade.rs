@@ -6,7 +6,7 @@
 use crate::common::{Cluster, TestNode, eventually};
 use raftkv::config::FILE_NAME;
 use std::fs;
-use storage::state::{STATE_FORMAT, STATE_FORMAT_OLDEST};
+use storage::format::{STATE_FORMAT, STATE_FORMAT_OLDEST};
 
 /// Limits the node to the older format, or removes the limit.
 fn hold_back(node: &TestNode, held: bool) {

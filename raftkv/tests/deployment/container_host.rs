@@ -2,10 +2,10 @@
 
 use crate::common::bed::{Bed, Machine};
 use crate::common::{RAFTKV, cli_binary, eventually, stderr};
+use pki::{Certificate, Holder};
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::{Child, Command, Output};
-use transport::{Certificate, Holder};
 
 const MACHINE: Machine = Machine(1);
 const ADDRESS: &str = "10.0.0.1";

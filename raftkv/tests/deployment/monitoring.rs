@@ -8,9 +8,12 @@ use crate::common::https::{http2, url};
 use crate::common::prometheus::{Prometheus, RULES, path, read};
 use crate::common::{Cluster, RAFTKV, TestNode, eventually, stderr, tool};
 use axum::body::Body;
-use client::internal::admin::operations::{Empty, request::Kind};
 use futures_util::future::join_all;
-use protocol::internal::formats::unix_milliseconds;
+use pki::{Authority, Validity};
+use protocol::formats::unix_milliseconds;
+use protocol::proto::client as wire;
+use protocol::proto::operations::Empty;
+use protocol::proto::operations::request::Kind;
 use raft::Membership;
 use raftkv::config::FILE_NAME;
 use rustix::io::Errno;
@@ -21,8 +24,6 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 use storage::state::{Batch, Bootstrap, Engine, RocksOptions, StateStore, Table};
 use tokio::task::JoinHandle;
-use transport::proto::client as wire;
-use transport::{Authority, Validity};
 
 #[test]
 #[ignore = "needs prometheus: make test-all"]
@@ -207,7 +208,7 @@ impl Load {
         let level = wire::ReadLevel::Stale.into();
         let get = wire::GetRequest { key: "key".into(), level, age_ms_max: Some(500), ..wire::GetRequest::default() };
         Load(vec![tokio::spawn(async move {
-            while connection.call_within(transport::Request::Get(get.clone()), crate::common::DEADLINE).await.is_ok() {}
+            while connection.call_within(protocol::Request::Get(get.clone()), crate::common::DEADLINE).await.is_ok() {}
         })])
     }
 }

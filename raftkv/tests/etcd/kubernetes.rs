@@ -9,7 +9,7 @@ use crate::common::{Cluster, TestNode, eventually, tool};
 use axum::body::{Body, to_bytes};
 use hyper::client::conn::http2::SendRequest;
 use hyper::{Method, Request, StatusCode};
-use raftkv::ports::free_runs_of_three;
+use raftkv::launch::ports::free_runs_of_three;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs::{self, File};

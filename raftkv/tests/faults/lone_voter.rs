@@ -11,7 +11,7 @@ use etcd_api::etcdserverpb::RangeRequest;
 use etcd_api::etcdserverpb::kv_client::KvClient;
 use hyper::Request;
 use raftkv::config::FILE_NAME;
-use raftkv::ports::free_runs_of_three;
+use raftkv::launch::ports::free_runs_of_three;
 use std::fs;
 
 /// Adds a member, starts its node, and promotes it to a voter once it has caught up.

@@ -3,7 +3,7 @@
 use super::post;
 use crate::common::https::{http2, url};
 use crate::common::{Cluster, DEADLINE};
-use replica::internal::driver::WriteRefusal;
+use replica::consensus::driver::WriteRefusal;
 use serde_json::json;
 use std::collections::BTreeSet;
 use tokio::time::timeout;

@@ -3,10 +3,11 @@
 use super::{add_root, client_of, post};
 use crate::common::https::{grpc, try_http2, url};
 use crate::common::{Cluster, DEADLINE, TestNode, eventually};
-use client::internal::admin::operations::{Purge, request::Kind};
 use etcd_api::etcdserverpb::StatusRequest;
 use etcd_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use futures_util::future::join_all;
+use protocol::proto::operations::Purge;
+use protocol::proto::operations::request::Kind;
 use std::cell::Cell;
 use std::time::Duration;
 use tokio::net::TcpStream;

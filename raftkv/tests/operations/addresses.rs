@@ -2,7 +2,7 @@
 
 use crate::common::shell::{address_options, join_address, node_options};
 use crate::common::{Cluster, TestNode};
-use raftkv::ports::free_runs_of_three;
+use raftkv::launch::ports::free_runs_of_three;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_member_moves_while_a_majority_works() {

@@ -5,7 +5,7 @@ use crate::common::shell::node_options;
 use crate::common::{Cluster, eventually};
 use age::secrecy::ExposeSecret;
 use client::Watch;
-use client::internal::snapshot::Download;
+use client::admin::snapshot::Download;
 use serde_json::Value;
 use std::fs;
 use std::time::Duration;

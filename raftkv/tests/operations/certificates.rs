@@ -4,14 +4,14 @@ use crate::common::bed::{Bed, CLIENT};
 use crate::common::load::Load;
 use crate::common::shell::{address_options, join_address, node_options};
 use crate::common::{Cluster, TestNode, eventually};
-use client::internal::admin::messages::request::Kind;
-use client::internal::admin::messages::{Empty, Order, OrderReply, PublicKeys, SignedOrder, order};
-use client::internal::formats::unix_seconds;
+use pki::{Algorithm, Authority, Certificate, Validity};
 use prost::Message;
+use protocol::formats::unix_seconds;
+use protocol::proto::admin::request::Kind;
+use protocol::proto::admin::{Empty, Order, OrderReply, PublicKeys, SignedOrder, order};
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
-use transport::{Algorithm, Authority, Certificate, Validity};
 
 const DAY: Duration = Duration::from_secs(86_400);
 const MINUTES_PER_DAY: i64 = 24 * 60;
@@ -32,7 +32,7 @@ fn end_at(cluster: &Cluster, file: &str, until: SystemTime) {
     let path = cluster.out().join(file);
     let (old, validity) = (certificate(&path), Validity { from: until - 730 * DAY, until });
     let new = authority(cluster, "ca/ca").certify(&old.holder().unwrap(), old.key(), validity).unwrap();
-    client::internal::atomic_file::replace(&path, &new).unwrap();
+    pki::atomic_file::replace(&path, &new).unwrap();
 }
 
 /// Like [`Cluster::says`], for one command whose clock is ahead by this many years.

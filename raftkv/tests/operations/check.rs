@@ -1,10 +1,10 @@
 //! Tests `raftkv check`.
 
 use crate::common::Cluster;
-use raftkv::ports::free_runs_of_three;
+use pki::{Authority, Holder, Validity};
+use raftkv::launch::ports::free_runs_of_three;
 use std::net::UdpSocket;
 use std::time::{Duration, SystemTime};
-use transport::{Authority, Holder, Validity};
 
 const CHECK: &str = "raftkv check --dir out/n1 >&2";
 

@@ -161,10 +161,7 @@ async fn a_join_can_be_repeated_after_a_fault_at_any_step() {
         let _alone = alone.lock().unwrap();
         let join = cluster.sh(&format!("raftkv-cli member add {name} --token")) + " --no-start";
         cluster.sh(&format!("{fault} {join} || {join}; raftkv-cli member remove {name}"));
-        raftkv::internal::credentials_of(
-            &raftkv::Configuration::load(&cluster.path(name).join("raftkv.toml")).unwrap(),
-        )
-        .unwrap();
+        raftkv::credentials_of(&raftkv::Configuration::load(&cluster.path(name).join("raftkv.toml")).unwrap()).unwrap();
     });
     assert_eq!(cluster.client().member_list().await.unwrap().len(), 1);
 }

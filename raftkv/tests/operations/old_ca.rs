@@ -2,7 +2,8 @@
 
 use crate::common::shell::node_options;
 use crate::common::{Cluster, DEADLINE, TestNode, eventually};
-use transport::{ClientConnection, Request, Response};
+use protocol::{Request, Response};
+use transport::ClientConnection;
 
 impl Cluster {
     /// Replaces the nodes with those of a restore of the file `b`. Clients keep their files.
@@ -20,12 +21,12 @@ impl Cluster {
 
     /// Checks that the first node accepts the certificate of the node in `dir` on neither port.
     async fn assert_refuses(&self, dir: &str) {
-        let credentials = raftkv::internal::credentials_of(&TestNode::at("old", self.path(dir)).config).unwrap();
+        let credentials = raftkv::credentials_of(&TestNode::at("old", self.path(dir)).config).unwrap();
         let member = self.nodes[0].config.own_member();
         let refusal = ClientConnection::connect_as_member(&member.peer, &credentials, DEADLINE).await.err().unwrap();
         assert!(refusal.to_string().contains("not a member"), "{refusal}");
         let (connection, _) = ClientConnection::connect(&member.client, &credentials, DEADLINE).await.unwrap();
-        let get = transport::proto::client::GetRequest { key: "color".into(), ..Default::default() };
+        let get = protocol::proto::client::GetRequest { key: "color".into(), ..Default::default() };
         let response = connection.call(Request::Get(get)).await;
         assert!(
             !matches!(response, Ok(Response::Get(_))) && format!("{response:?}").contains("removed"),

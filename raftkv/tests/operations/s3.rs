@@ -3,7 +3,7 @@
 use super::backups::{age_key, fill};
 use crate::common::shell::Background;
 use crate::common::{Cluster, tool};
-use raftkv::ports::free_runs_of_three;
+use raftkv::launch::ports::free_runs_of_three;
 
 const USERS: &str = r#"{"identities": [
     {"name": "test", "credentials": [{"accessKey": "key", "secretKey": "secret"}], "actions": ["Admin", "Read", "Write", "List"]}

@@ -5,11 +5,12 @@ use crate::common::https::request_with;
 use crate::common::{Cluster, DEADLINE, eventually, stderr};
 use axum::body::Body;
 use client::{AccessChange, Client, Error, Permission, Put, Range, Watch, WatchEvent};
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
 use raftkv::config::FILE_NAME;
 use std::fs;
 use std::path::PathBuf;
-use transport::proto::client as wire;
-use transport::{ClientConnection, Credentials, Request, Response};
+use transport::{ClientConnection, Credentials};
 use wire::ErrorCode;
 use wire::access_change_request::Change;
 use wire::access_show_request::What;
@@ -328,10 +329,11 @@ async fn nothing_is_switched_on_before_every_member_knows_users() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_forwarded_alarm_has_the_permissions_of_its_user_and_only_a_member_can_forward() {
-    use protocol::internal::control::{self, request::Kind};
+    use protocol::proto::control;
+    use protocol::proto::control::request::Kind;
     let cluster = guarded(1).await;
     let node = &cluster.nodes[0];
-    let member = raftkv::internal::credentials_of(&node.config).unwrap();
+    let member = raftkv::credentials_of(&node.config).unwrap();
     let reader = credentials(&cluster, "reader");
     for (sender, user, is_allowed) in [(&member, "admin", true), (&member, "reader", false), (&reader, "admin", false)]
     {

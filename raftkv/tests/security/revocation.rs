@@ -6,10 +6,10 @@ use crate::security::access::{client_of, credentials, folder, guarded};
 use axum::body::Body;
 use axum::http::{Request, StatusCode};
 use client::{Range, Watch};
+use protocol::proto::client::AccessChangeRequest;
+use protocol::proto::client::access_change_request::Change;
 use serde_json::Value;
 use tokio::time::timeout;
-use transport::proto::client::AccessChangeRequest;
-use transport::proto::client::access_change_request::Change;
 
 async fn read_over_https(cluster: &Cluster, node: usize, name: &str) -> StatusCode {
     let request = Request::get("/v1/kv/a/1").body(Body::empty()).unwrap();
@@ -74,7 +74,7 @@ async fn a_deletion_ends_the_credentials_of_its_user_in_one_entry() {
         assert_eq!(read().await, StatusCode::OK);
 
         let change = Some(Change::DeleteUser("ann".to_owned()));
-        let request = transport::Request::AccessChange(AccessChangeRequest { change, session: None });
+        let request = protocol::Request::AccessChange(AccessChangeRequest { change, session: None });
         let before = node.status().await.unwrap();
         cluster.connection(0).await.call_within(request, DEADLINE).await.unwrap();
         let after = node.status().await.unwrap();

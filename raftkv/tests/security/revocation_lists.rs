@@ -13,8 +13,7 @@ use rustls::pki_types::pem::PemObject;
 use std::fs;
 use std::path::PathBuf;
 use tokio::time::timeout;
-use transport::internal::PathOrder;
-use transport::{ClientConnection, Protocol};
+use transport::{ClientConnection, PathOrder, Protocol};
 
 const REVOKED: &str = "was revoked by a list in tls.crl";
 

@@ -7,7 +7,7 @@ mod purge;
 mod rollback;
 mod times;
 
-use protocol::internal::formats::{exact_date, unix_milliseconds};
+use protocol::formats::{exact_date, unix_milliseconds};
 use std::time::{Duration, SystemTime};
 
 fn now_ms() -> u64 {

@@ -2,7 +2,7 @@
 
 use crate::common::Cluster;
 use client::Delete;
-use client::internal::snapshot::Download;
+use client::admin::snapshot::Download;
 
 /// Random text, which stays recognizable in a compressed file.
 const SECRET: &str = "q7Zx0Lw9Vb3Kj8Ht5Rn2Yc6Pd1Fg4Ms";

@@ -5,8 +5,8 @@ use crate::common::bed::Bed;
 use crate::common::https::request;
 use crate::common::{Cluster, eventually};
 use axum::body::Body;
-use client::internal::admin::operations::TimesRequest;
 use hyper::Request;
+use protocol::proto::operations::TimesRequest;
 use serde_json::Value;
 
 #[tokio::test(flavor = "multi_thread")]

@@ -99,7 +99,6 @@ impl MemberDirectory {
     }
 
     /// Returns the first ID that is assigned in `epoch`.
-    #[doc(hidden)]
     #[must_use]
     pub fn first_id_of_epoch(epoch: u64) -> NodeId {
         NodeId(epoch * IDS_PER_EPOCH + 1)

@@ -120,9 +120,6 @@ pub struct Members {
     moves: Mutex<Moves>,
 }
 
-// Released versions have this trait, which the locks of parking_lot would remove.
-impl std::panic::RefUnwindSafe for Members {}
-
 /// Addresses that were set offline: see [`crate::cluster::moves`].
 #[derive(Debug, Clone, Default)]
 pub struct Moves {

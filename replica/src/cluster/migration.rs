@@ -2,12 +2,11 @@
 //! decision that etcd has stopped.
 
 use prost::Message;
-use protocol::internal::control::{Source, SourceMember};
-use protocol::internal::migration::notes;
+use protocol::migration::notes;
 use protocol::proto::client::Member;
+use protocol::proto::control::{Source, SourceMember};
 use std::time::Duration;
-use storage::internal::Restrictions;
-use storage::state::{Engine, StateReader};
+use storage::state::{Engine, Restrictions, StateReader};
 
 /// How long a member of etcd must refuse connections. A service manager restarts a crashed process
 /// sooner.
@@ -140,7 +139,7 @@ mod tests {
     #[test]
     fn urls_stay_with_the_machine_but_not_with_a_copy() {
         let urls = vec!["https://etcd1.test:2379".to_owned()];
-        let successor = protocol::internal::control::Successor {
+        let successor = protocol::proto::control::Successor {
             id: 1,
             client_address: "10.0.0.1:7420".to_owned(),
             client_urls: urls.clone(),

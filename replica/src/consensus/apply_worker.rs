@@ -8,8 +8,7 @@ use crate::consensus::driver::{ApplyEntries, ApplyJob, EntryWaiters, PendingWrit
 use crate::errors::failure::NodeFailure;
 use raft::{Entry, LogIndex, LogRange};
 use std::collections::VecDeque;
-use storage::internal::AppliedEntry;
-use storage::state::{Engine, StateMachine};
+use storage::state::{AppliedEntry, Engine, StateMachine};
 use storage::wal::LogReader;
 
 /// The most bytes of entries read from disk at a time.

@@ -7,8 +7,7 @@
 use crate::consensus::driver::{Input, PersistJob};
 use crate::errors::failure::NodeFailure;
 use raft::{InstallSnapshot, Load, LogIndex, LogPosition};
-use storage::internal::PurgeStep;
-use storage::wal::{LogError, LogReader, LogStore, LogWrite};
+use storage::wal::{LogError, LogReader, LogStore, LogWrite, PurgeStep};
 
 /// Owns the log. After an error nothing more may be written, and the node stops: a retried fsync
 /// can report success for data that is lost.

@@ -6,7 +6,7 @@
 use parking_lot::RwLock;
 use raft::LogPosition;
 use std::sync::Arc;
-use storage::internal::StoredSettings;
+use storage::payload::StoredSettings;
 use storage::state::{Engine, RocksEngine, StateMachine, StateReader};
 
 /// The state's position at one moment.
@@ -30,10 +30,6 @@ impl Published {
 
 /// The current state reader, its position, its settings and its format, shared between the apply thread and readers.
 pub struct SharedState<E: Engine = RocksEngine>(RwLock<(StateReader<E>, Published, Arc<StoredSettings>, u32)>);
-
-// Released versions have these traits, which the locks of parking_lot would remove.
-impl<E: Engine> std::panic::RefUnwindSafe for SharedState<E> {}
-impl<E: Engine> std::panic::UnwindSafe for SharedState<E> {}
 
 impl<E: Engine> SharedState<E> {
     /// Shares `machine` with readers.
@@ -60,7 +56,6 @@ impl<E: Engine> SharedState<E> {
     }
 
     /// Calls `read` with the settings that are stored in the cluster.
-    #[doc(hidden)]
     pub fn with_settings<T>(&self, read: impl FnOnce(&StoredSettings) -> T) -> T {
         read(&self.0.read().2)
     }
@@ -79,7 +74,7 @@ impl<E: Engine> SharedState<E> {
     /// Whether all members tell callers apart, and record the owners of leases.
     #[must_use]
     pub fn has_owners(&self) -> bool {
-        self.format() >= storage::internal::FORMAT_WITH_OWNERS
+        self.format() >= storage::format::FORMAT_WITH_OWNERS
     }
 
     /// Publishes the position of `machine` after it has applied more entries.

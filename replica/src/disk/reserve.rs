@@ -5,7 +5,7 @@
 //! host tells the driver how much *room* there is above the reserve, and the driver refuses writes that
 //! add data when there is none.
 
-use protocol::internal::operations::SpaceNeed;
+use protocol::proto::operations::SpaceNeed;
 
 /// The part of the reserve for the log and for flushes is an eighth of the volume, up to this size.
 const WORKING_BYTES_MAX: u64 = 512 << 20;

@@ -45,7 +45,6 @@ pub(crate) fn store_is_damaged(error: &StoreError) -> bool {
 }
 
 /// Whether the state machine failed because of what is on disk.
-#[doc(hidden)]
 #[must_use]
 pub fn state_is_damaged(error: &StateError) -> bool {
     match error {

@@ -1,7 +1,7 @@
 //! The sender of a request.
 
 use crate::serving::refusal::Refusal;
-use protocol::internal::Source;
+use protocol::sharing::Source;
 use raft::NodeId;
 use std::sync::Arc;
 

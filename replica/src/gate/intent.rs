@@ -2,10 +2,11 @@
 
 use super::operations::{Currency, Operation, Permission, RateClass, Row, Slot};
 use protocol::Request;
-use protocol::internal::control::{cut_over, request::Kind as Control, step};
-use protocol::internal::operations::request::Kind as Operate;
 use protocol::proto::admin::{audit_request::Kind as Audit, request::Kind as Admin};
 use protocol::proto::client::{self as wire, access_change_request::Change};
+use protocol::proto::control::request::Kind as Control;
+use protocol::proto::control::{cut_over, step};
+use protocol::proto::operations::request::Kind as Operate;
 
 /// What a caller asks for.
 #[derive(Clone, Copy)]

@@ -14,7 +14,6 @@ mod permissions;
 mod slots;
 mod ticket;
 
-pub use crate::serving::refusal::Refusal;
 pub use caller::{Api, Caller, Principal};
 pub use currency::{CALL_TIMEOUT, ELECTION_TIMEOUTS, RETRY_INTERVAL};
 pub use intent::Intent;
@@ -22,11 +21,12 @@ pub use operations::{Currency, Logged, Operation, Permission, RateClass, Repeat,
 pub use slots::user_quota;
 pub use ticket::{Record, Ticket};
 
+use crate::serving::refusal::Refusal;
 use crate::serving::runtime::Runtime;
 use crate::serving::service::{Answer, Service, ServiceHost};
 use protocol::Request;
-use protocol::internal::sharing::Ledger;
 use protocol::proto::client as wire;
+use protocol::sharing::Ledger;
 use raft::NodeId;
 use slots::Slots;
 use std::sync::Arc;

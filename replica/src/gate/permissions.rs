@@ -4,7 +4,7 @@ use super::{Api, Caller, Currency, Gate, GateHost, Permission, Principal, Refusa
 use crate::serving::access::{Permissions, Requester};
 use crate::serving::service::is_replaying;
 use protocol::proto::client::{self as wire, ErrorCode};
-use storage::internal::KeyRange;
+use storage::payload::KeyRange;
 use storage::state::{Access, Right};
 
 impl<H: GateHost> Gate<H> {

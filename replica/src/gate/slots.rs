@@ -2,9 +2,8 @@
 
 use super::{Api, Caller, Gate, GateHost, Refusal, Slot};
 use crate::consensus::shared_state::SharedState;
-use protocol::internal::Source;
-use protocol::internal::control::QuotaKind;
-use protocol::internal::sharing::{Reservation, Resource};
+use protocol::proto::control::QuotaKind;
+use protocol::sharing::{Reservation, Resource, Source};
 use storage::state::Engine;
 
 /// A slot of a shared limit, and the count of a watch. They are boxed because most requests have neither.
@@ -60,6 +59,6 @@ pub fn user_quota<'s, E: Engine>(
     source: &'s Source,
 ) -> Option<(u64, impl FnOnce() -> Refusal + use<'s, E>)> {
     let name = source.name()?.as_bytes();
-    let max = state.with_settings(|settings| settings.quotas.max(storage::internal::QuotaKind(kind as u8), name))?;
+    let max = state.with_settings(|settings| settings.quotas.max(storage::payload::QuotaKind(kind as u8), name))?;
     Some((max, move || Refusal::Quota(kind.exceeded(name, max))))
 }

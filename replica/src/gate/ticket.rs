@@ -5,9 +5,8 @@ use super::{Caller, Currency, Gate, GateHost, Intent, Operation, RateClass, Refu
 use crate::serving::access::Requester;
 use crate::serving::service::{Answer, Interest};
 use crate::serving::watch::{Watch, WatchHost, WatchSink};
-use protocol::internal::Source;
-use protocol::internal::sharing::{Account, Reservation};
 use protocol::proto::client as wire;
+use protocol::sharing::{Account, Reservation, Source};
 use protocol::{Request, Response};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};

@@ -15,7 +15,7 @@ use crate::cluster::migration::is_barred;
 use crate::serving::requests::{Refused, error};
 use protocol::proto::client::ErrorCode;
 use std::sync::Arc;
-use storage::internal::EncodedCommand;
+use storage::payload::EncodedCommand;
 use storage::state::{Access, Denied, Engine, StateReader};
 
 /// The sender of a request.
@@ -65,7 +65,6 @@ impl Permissions {
     }
 
     /// Returns the permissions for a watch, which continues if access control is enabled later.
-    #[doc(hidden)]
     #[must_use]
     pub fn lasting(requester: Requester<'_>, is_guarded: bool) -> Permissions {
         match requester {

@@ -9,12 +9,13 @@ use crate::consensus::driver::{Input, SettingsEdit, SettingsRefusal, WriteOutcom
 use crate::serving::refusal::Refusal;
 use bytes::Bytes;
 use futures_channel::oneshot;
-use protocol::internal::control::{self as wire, request::Kind};
-use protocol::internal::settings::{PRIORITY_MAX, QUOTA_SUBJECT_BYTES_MAX, Setting};
 use protocol::proto::client::ErrorCode;
+use protocol::proto::control as wire;
+use protocol::proto::control::request::Kind;
+use protocol::settings::{PRIORITY_MAX, QUOTA_SUBJECT_BYTES_MAX, Setting};
 use raft::NodeId;
-use storage::internal::{EncodedCommand, Outcome, QuotaKind};
-use storage::state::{Engine, StateReader};
+use storage::payload::{EncodedCommand, QuotaKind};
+use storage::state::{Engine, Outcome, StateReader};
 use xxhash_rust::xxh3::xxh3_64;
 
 const _: () = assert!(

@@ -8,12 +8,12 @@ use crate::consensus::driver::Input;
 use crate::consensus::shared_state::Published;
 use crate::serving::refusal::Refusal;
 use futures_channel::oneshot;
-use protocol::internal::operations::{ClockDoubt, LogEntry, LogPart, LogPlace, LogRequest, Times, TimesRequest};
 use protocol::proto::client::ErrorCode;
+use protocol::proto::operations::{ClockDoubt, LogEntry, LogPart, LogPlace, LogRequest, Times, TimesRequest};
 use raft::{Entry, LogIndex, LogPosition, LogRange, Term};
 use std::time::Duration;
-use storage::internal::{Doubt, FORMAT_WITH_TIMES};
-use storage::state::{Engine, ReadError, StateReader};
+use storage::format::FORMAT_WITH_TIMES;
+use storage::state::{Doubt, Engine, ReadError, StateReader};
 use storage::wal::{LogError, LogReader};
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -46,7 +46,7 @@ fn key(access: &Access, user: &str) -> Option<hmac::Key> {
 mod tests {
     use super::*;
     use raft::{Entry, EntryKind, LogIndex, Membership, Term};
-    use storage::internal::{AccessChange, AccessRow, BatchEncoder, Command, User};
+    use storage::payload::{AccessChange, AccessRow, BatchEncoder, Command, User};
     use storage::state::{Bootstrap, MemoryEngine, StateMachine};
 
     /// Users with these hashes of passwords.

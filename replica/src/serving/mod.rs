@@ -5,7 +5,7 @@ mod access_change;
 pub mod control;
 pub mod history;
 pub mod login;
-pub(crate) mod refusal;
+pub mod refusal;
 pub mod requests;
 pub mod runtime;
 pub mod service;

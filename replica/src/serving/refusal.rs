@@ -3,10 +3,10 @@
 use super::requests::{Refused, error};
 use crate::cluster::members::Standing;
 use crate::consensus::driver::WriteRefusal;
-use protocol::internal::settings::is_quota_exceeded;
 use protocol::proto::client::{self as wire, ErrorCode};
+use protocol::settings::is_quota_exceeded;
 use protocol::{ErrorReason, Response};
-use storage::internal::TransactionError;
+use storage::payload::TransactionError;
 
 /// Why a request has no result. Nothing has happened, unless the [code](Refusal::code) is `OutcomeUnknown`
 /// or `Timeout`.

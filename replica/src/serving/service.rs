@@ -12,7 +12,7 @@
 //! [`ScanReplies`](crate::serving::requests::ScanReplies) and the [watch table](crate::serving::watch).
 
 use crate::serving::refusal::Refusal;
-use protocol::internal::sharing::Reservation;
+use protocol::sharing::Reservation;
 
 use crate::cluster::members::{Members, Standing};
 use crate::consensus::driver::{Input, ReadRefusal, ReadWaiter, WriteOutcome, WriteRefusal, WriteRequest};
@@ -25,13 +25,14 @@ use crate::serving::requests::{
 };
 use crate::serving::{access_change, login};
 use futures_channel::oneshot;
-use protocol::internal::Source;
 use protocol::proto::client as wire;
+use protocol::sharing::Source;
 use protocol::{Request, Response};
 use std::sync::Arc;
 use std::time::Duration;
-use storage::internal::{FORMAT_WITH_SHORTCUTS, Outcome, Owner, SessionCall};
-use storage::state::{Access, Engine, ReadError, Right, StateReader};
+use storage::format::FORMAT_WITH_SHORTCUTS;
+use storage::payload::{Owner, SessionCall};
+use storage::state::{Access, Engine, Outcome, ReadError, Right, StateReader};
 use wire::ErrorCode;
 
 /// Sends the response to one request. If it is dropped without sending, the client learns that the
@@ -40,13 +41,11 @@ pub trait Answer: Send + Sized + 'static {
     /// Sends the response. Must not block.
     fn send(self, response: Response);
     /// Sends an error, and keeps its type for a receiver in this process.
-    #[doc(hidden)]
     fn refuse(self, refusal: impl Into<Refusal>) {
         self.send(refusal.into().into());
     }
 
     /// Like [`send`](Answer::send), for a response whose memory has been reserved.
-    #[doc(hidden)]
     fn send_holding(self, response: Response, _memory: Reservation) {
         self.send(response);
     }
@@ -55,7 +54,6 @@ pub trait Answer: Send + Sized + 'static {
     /// from other threads.
     fn interest(&self) -> Interest;
     /// Returns the caller, by which the cluster shares its capacity.
-    #[doc(hidden)]
     fn source(&self) -> Option<Arc<Source>> {
         None
     }
@@ -181,11 +179,6 @@ impl<H: ServiceHost> Service<H> {
     #[must_use]
     pub fn limits(&self) -> RequestLimits {
         self.limits.in_effect(self.host.state())
-    }
-
-    /// The limits that apply unless others are set in the cluster.
-    pub(crate) fn configured_limits(&self) -> &RequestLimits {
-        &self.limits
     }
 
     /// The permissions of this requester, for as long as its request lasts.

@@ -7,11 +7,11 @@ use super::requests::restricted;
 use super::service::{Service, ServiceHost, read_failed};
 use crate::consensus::driver::{Input, WriteOutcome, WriteRefusal};
 use futures_channel::oneshot;
-use protocol::internal::control::{Quota, QuotaKind};
-use protocol::internal::operations::{HoldRequest, PrefixCapacity, WriteCapacity, WriteCheck};
 use protocol::proto::client::{self as wire, ErrorCode};
-use storage::internal::{AlarmKind, Command, EncodedCommand, HistoryCommand, KeyRange, Outcome, Restriction};
-use storage::state::{ReadError, Right};
+use protocol::proto::control::{Quota, QuotaKind};
+use protocol::proto::operations::{HoldRequest, PrefixCapacity, WriteCapacity, WriteCheck};
+use storage::payload::{AlarmKind, Command, EncodedCommand, HistoryCommand, KeyRange};
+use storage::state::{Outcome, ReadError, Restriction, Right};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const TTL_MAX_MS: u64 = 3_600_000;

@@ -36,7 +36,7 @@ use raft::RepairId;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use storage::internal::{seal_with, unseal_with};
+use storage::durable::{seal_with, unseal_with};
 use storage::wal::disk::Disk;
 
 /// Marks a node that has lost its log or vote, and stores the ID of that loss.
@@ -174,7 +174,6 @@ impl Loss {
     /// Returns the loss that caused a running node to fail, or `None` if the failure was not caused
     /// by the contents of the disk.
     #[must_use]
-    #[doc(hidden)]
     pub fn of_failure(failure: &NodeFailure) -> Option<Loss> {
         match failure {
             // The directory may now hold an old copy, which would look intact.

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use storage::internal::{seal_with, unseal_with};
+use storage::durable::{seal_with, unseal_with};
 use storage::wal::disk::Disk;
 
 /// How an initial member with an empty data directory learns that its cluster is new.
@@ -151,7 +151,6 @@ pub struct Confirmations {
 impl Confirmations {
     /// Records the verdict [`Verdict::AcceptedByNewNode`] of a peer. Returns whether that was the last
     /// missing confirmation, which the driver must learn of.
-    #[doc(hidden)]
     pub fn is_completed_by(&mut self, peer: NodeId) -> bool {
         self.missing.remove(&peer) && self.missing.is_empty()
     }

@@ -23,7 +23,7 @@ use raft::{LogIndex, Membership, NodeId};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use storage::internal::{seal_with, unseal_with};
+use storage::durable::{seal_with, unseal_with};
 use storage::wal::disk::Disk;
 
 /// The contents of the file `PEERS`.
@@ -101,7 +101,6 @@ impl PeersNote {
     ///
     /// # Errors
     /// When the file cannot be written.
-    #[doc(hidden)]
     pub fn restore(self, index: LogIndex) -> io::Result<()> {
         self.marker.write(&encode(Peers { index, can_repair: true, joining: self.joining }))
     }

@@ -5,7 +5,8 @@ use super::{APIS, caller, get, put, user};
 use protocol::Request;
 use protocol::proto::client::{self as wire, ErrorCode};
 use raft::NodeId;
-use raftkv_replica::internal::gate::{Api, Intent, Operation, Permission, Principal, RateClass, Refusal, Slot};
+use raftkv_replica::gate::{Api, Intent, Operation, Permission, Principal, RateClass, Slot};
+use raftkv_replica::serving::refusal::Refusal;
 use std::mem::take;
 use std::time::Duration;
 

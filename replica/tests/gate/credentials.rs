@@ -5,11 +5,12 @@ use super::{caller, code, put, user};
 use pki::token::{TokenRow, key_of};
 use protocol::proto::client::{self as wire, ErrorCode};
 use raft::NodeId;
-use raftkv_replica::internal::access::Requester;
-use raftkv_replica::internal::gate::{Api, Caller, Operation, Principal, Refusal};
+use raftkv_replica::gate::{Api, Caller, Operation, Principal};
+use raftkv_replica::serving::access::Requester;
+use raftkv_replica::serving::refusal::Refusal;
 use std::future::ready;
 use std::time::Duration;
-use storage::internal::{Command, Put};
+use storage::payload::{Command, Put};
 
 const MINUTE_MS: u64 = 60_000;
 

@@ -4,8 +4,9 @@
 use super::node::{Leader, Node};
 use super::{APIS, caller, code, get, put, user};
 use protocol::proto::client::ErrorCode;
-use raftkv_replica::internal::gate::Operation::{self, *};
-use raftkv_replica::internal::gate::{Api, CALL_TIMEOUT, Principal, Refusal};
+use raftkv_replica::gate::Operation::{self, *};
+use raftkv_replica::gate::{Api, CALL_TIMEOUT, Principal};
+use raftkv_replica::serving::refusal::Refusal;
 use std::time::Duration;
 
 /// Operations that need root and a leader.

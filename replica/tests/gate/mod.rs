@@ -7,7 +7,8 @@ mod node;
 
 use protocol::Request;
 use protocol::proto::client::{self as wire, ErrorCode};
-use raftkv_replica::internal::gate::{Api, Caller, Principal, Refusal};
+use raftkv_replica::gate::{Api, Caller, Principal};
+use raftkv_replica::serving::refusal::Refusal;
 
 const APIS: [Api; 6] = [Api::Native, Api::Maintenance, Api::Forwarded, Api::Http, Api::Grpc, Api::EtcdJson];
 

@@ -18,15 +18,15 @@ use crate::environment::schedule::Time;
 use crate::model::{AppliedCommand, Kind, Model, select, was_executed};
 use crate::workload::LIMITS;
 use crate::workload::{ClientRequest, Freshness};
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
 use raft::LogIndex;
-use replica::internal::driver::WriteOutcome;
-use replica::internal::requests::{Asked, SESSION_TTL_MS_DEFAULT, write_reply};
+use replica::consensus::driver::WriteOutcome;
+use replica::serving::requests::{Asked, SESSION_TTL_MS_DEFAULT, write_reply};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use storage::internal::{KeyRange, Outcome, RangeRead, SortBy};
-use storage::state::KeyValue;
-use transport::proto::client as wire;
-use transport::{Request, Response};
+use storage::payload::{KeyRange, RangeRead, SortBy};
+use storage::state::{KeyValue, Outcome};
 
 /// The ID of an operation. IDs start at one and follow the order of invocation.
 pub(crate) type OperationId = u64;

@@ -2,10 +2,10 @@
 
 use crate::model::Model;
 use bytes::Bytes;
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
 use std::collections::BTreeMap;
-use storage::internal::KeyRange;
-use transport::proto::client as wire;
-use transport::{Request, Response};
+use storage::payload::KeyRange;
 use wire::access_change_request::Change;
 
 /// The prefix of the bearer tokens.

@@ -15,14 +15,12 @@ use crate::environment::schedule::Time;
 use crate::model::Model;
 use crate::settings::{CLUSTER, LARGE_DELETE_KEYS_MAX};
 use raft::{Entry, EntryKind, LogIndex, LogPosition, Membership, NodeId, Term};
-use replica::internal::promotion::promotion_key;
+use replica::maintenance::promotion::promotion_key;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use storage::internal::{BatchDecoder, Command, FORMAT_WITH_OWNERS, Outcome, Thresholds};
-use storage::state::{
-    Access, AuditSettings, Bootstrap, FORMAT_WITH_ACCESS, FORMAT_WITH_TRANSACTIONS, MemoryEngine, STATE_FORMAT,
-    StateMachine, StateReader,
-};
+use storage::format::{FORMAT_WITH_ACCESS, FORMAT_WITH_OWNERS, FORMAT_WITH_TRANSACTIONS, STATE_FORMAT};
+use storage::payload::{BatchDecoder, Command};
+use storage::state::{Access, AuditSettings, Bootstrap, MemoryEngine, Outcome, StateMachine, StateReader, Thresholds};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// An entry of the reference log.

@@ -2,10 +2,10 @@
 //! proposes no expiry before that renewal, however many other writes wait.
 
 use raft::{Entry, EntryKind, LogPosition};
-use replica::internal::driver::{WriteRefusal, WriteRequest};
+use replica::consensus::driver::{WriteRefusal, WriteRequest};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use storage::internal::{BatchDecoder, BatchEncoder, Command};
+use storage::payload::{BatchDecoder, BatchEncoder, Command};
 
 /// The renewals that leaders have received and that are not in the applied log yet.
 #[derive(Default)]

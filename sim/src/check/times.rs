@@ -7,10 +7,10 @@
 
 use crate::counters::Counters;
 use crate::environment::schedule::{EPOCH_MS, Time};
-use protocol::internal::milliseconds;
+use protocol::kv::milliseconds;
 use raft::{Entry, EntryKind, LogPosition, Term};
 use std::collections::BTreeMap;
-use storage::internal::{BatchDecoder, Command, HistoryCommand};
+use storage::payload::{BatchDecoder, Command, HistoryCommand};
 use storage::state::{MemoryEngine, StateReader};
 
 /// "About a second".

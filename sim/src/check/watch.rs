@@ -4,8 +4,8 @@
 use super::history::pair;
 use crate::model::{Change, Model};
 use bytes::Bytes;
-use storage::internal::KeyRange;
-use transport::proto::client as wire;
+use protocol::proto::client as wire;
+use storage::payload::KeyRange;
 
 /// Returns the changes that a watch must receive from revision `first` on.
 fn wanted<'a>(model: &'a Model, request: &'a wire::WatchRequest, first: u64) -> impl Iterator<Item = &'a Change> {

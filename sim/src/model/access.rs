@@ -3,10 +3,10 @@
 use super::{Model, Refusal};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
-use storage::internal::{
-    AccessChange, AccessRow, Command, KeyRange, LeaseBinding, Operation, Outcome, Permission, Put, Transaction,
+use storage::payload::{
+    AccessChange, AccessRow, Command, KeyRange, LeaseBinding, Operation, Permission, Put, Transaction,
 };
-use storage::state::Denied;
+use storage::state::{Denied, Outcome};
 
 /// The model's users, roles and permissions.
 #[derive(Debug, Default)]

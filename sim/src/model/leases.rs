@@ -4,8 +4,8 @@ use super::Refusal;
 use super::quotas::has_capacity;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
-use storage::internal::{LeaseBinding, LeaseLimits, Outcome, Owner};
-use storage::state::LeaseStatus;
+use storage::payload::{LeaseBinding, LeaseLimits, Owner};
+use storage::state::{LeaseStatus, Outcome};
 
 /// The expiry of a lease that etcd may still renew.
 const HELD: u64 = u64::MAX;

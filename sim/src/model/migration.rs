@@ -3,12 +3,12 @@
 
 use super::{Change, Model, Refusal};
 use bytes::Bytes;
-use storage::internal::CutOverStage::{self, Abandoned, Begun, Complete, NotBegun, Opened, Sealed};
-use storage::internal::MigrationPhase::{self, Claimed, Copying, Finished, Following};
-use storage::internal::{
-    CopiedLeases, CopiedPair, CutOverStep, KeyRange, LeaseBinding, MigrationCommand, MigrationStep, Outcome, Put,
+use storage::payload::{
+    CopiedLeases, CopiedPair, CutOverStep, KeyRange, LeaseBinding, MigrationCommand, MigrationStep, Put,
 };
-use storage::state::KeyValue;
+use storage::state::CutOverStage::{self, Abandoned, Begun, Complete, NotBegun, Opened, Sealed};
+use storage::state::MigrationPhase::{self, Claimed, Copying, Finished, Following};
+use storage::state::{KeyValue, Outcome};
 
 /// The progress of a migration and of its cut-over.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -30,13 +30,12 @@ use restrictions::Restrictions;
 use sessions::Sessions;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use storage::internal::HistoryCommand;
-use storage::internal::{
-    BatchDecoder, BatchItem, Command, Condition, EndedCredentials, KeyRange, LeaseBinding, Outcome, Owner, Put,
-    RangeLimits, StoredSettings, Thresholds,
+use storage::format::{FORMAT_WITH_OWNERS, STATE_FORMAT_OLDEST};
+use storage::payload::{
+    BatchDecoder, BatchItem, Command, CompactionCause, Condition, EndedCredentials, HistoryCommand, KeyRange,
+    LeaseBinding, Owner, Put, RangeLimits, StoredSettings,
 };
-use storage::internal::{CompactionCause, FORMAT_WITH_OWNERS};
-use storage::state::{KeyValue, LeaseStatus, STATE_FORMAT_OLDEST};
+use storage::state::{KeyValue, LeaseStatus, Outcome, Thresholds};
 use times::Times;
 use transactions::{Budget, moved};
 

@@ -3,7 +3,8 @@
 use super::{Model, Refusal};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
-use storage::internal::{KeyRange, Outcome, Owner, QuotaKind, Size};
+use storage::payload::{KeyRange, Owner, QuotaKind};
+use storage::state::{Outcome, Size};
 
 /// The size of each prefix that has a quota.
 pub(crate) type Sizes = BTreeMap<Bytes, Size>;

@@ -4,8 +4,8 @@ use super::Refusal;
 use super::migration::Migration;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
-use storage::internal::HistoryCommand;
-use storage::internal::{Alarm, AlarmKind, Command, CutOverStage, MigrationPhase, Outcome, Restriction, Thresholds};
+use storage::payload::{Alarm, AlarmKind, Command, HistoryCommand};
+use storage::state::{CutOverStage, MigrationPhase, Outcome, Restriction, Thresholds};
 
 /// Everything that restricts the clients.
 #[derive(Debug, Clone, Default)]

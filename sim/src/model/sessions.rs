@@ -3,7 +3,8 @@
 use super::Refusal;
 use super::quotas::has_capacity;
 use std::collections::BTreeMap;
-use storage::internal::{Outcome, Owner, ResponseLimits, SessionCall};
+use storage::payload::{Owner, SessionCall};
+use storage::state::{Outcome, ResponseLimits};
 
 #[derive(Debug)]
 struct Session {

@@ -1,7 +1,7 @@
 //! The cluster times of revisions, as far as compaction by age depends on them.
 
 use raft::Term;
-use storage::internal::{AGE_STEPS, RESOLUTION_MS};
+use storage::state::{AGE_STEPS, RESOLUTION_MS};
 
 #[derive(Debug, Default)]
 pub(super) struct Times {

@@ -4,8 +4,8 @@
 use super::{Model, Refusal};
 use bytes::Bytes;
 use std::cmp::Ordering;
-use storage::internal::{Compare, CompareTarget, Operation, Outcome, RangeLimits, RangeRead, SortBy, Transaction};
-use storage::state::{KeyValue, OperationOutcome, RangeOutcome, TransactionOutcome};
+use storage::payload::{Compare, CompareTarget, Operation, RangeLimits, RangeRead, SortBy, Transaction};
+use storage::state::{KeyValue, OperationOutcome, Outcome, RangeOutcome, TransactionOutcome};
 
 /// The limits of a command, and how much of them it has used.
 pub(super) struct Budget {

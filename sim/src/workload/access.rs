@@ -3,8 +3,8 @@
 
 use crate::environment::random::Random;
 use crate::workload::{Workload, user_name};
-use transport::Request;
-use transport::proto::client as wire;
+use protocol::Request;
+use protocol::proto::client as wire;
 use wire::access_change_request::Change;
 
 /// One role covers all keys, and the other role covers some keys. Both may lose their permissions.

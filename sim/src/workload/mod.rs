@@ -11,11 +11,11 @@ mod writes;
 use crate::commands::{GENERATORS, Generator};
 use crate::environment::random::Random;
 use bytes::Bytes;
-use client::internal::policy::Purpose;
-use protocol::internal::successor;
-use replica::internal::requests::RequestLimits;
-use transport::proto::client as wire;
-use transport::{Request, Response};
+use client::routing::policy::Purpose;
+use protocol::kv::successor;
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
+use replica::serving::requests::RequestLimits;
 
 /// Limits on requests, larger than anything the workload asks for.
 pub(crate) const LIMITS: RequestLimits = RequestLimits {

@@ -2,8 +2,8 @@
 
 use super::{ClientRequest, Freshness, Workload};
 use crate::environment::random::Random;
-use transport::Request;
-use transport::proto::client as wire;
+use protocol::Request;
+use protocol::proto::client as wire;
 
 impl Workload {
     pub(super) fn read(&mut self, random: &mut Random) -> ClientRequest {

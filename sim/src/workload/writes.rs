@@ -3,10 +3,10 @@
 use super::{MARK, Workload};
 use crate::environment::random::Random;
 use bytes::Bytes;
-use protocol::internal::successor;
-use replica::internal::service::SMALL_RESPONSE_BYTES_MAX;
-use transport::Request;
-use transport::proto::client as wire;
+use protocol::Request;
+use protocol::kv::successor;
+use protocol::proto::client as wire;
+use replica::serving::service::SMALL_RESPONSE_BYTES_MAX;
 
 impl Workload {
     pub(crate) fn put(&mut self, random: &mut Random) -> Option<Request> {

@@ -10,11 +10,10 @@ use crate::model::Model;
 use crate::settings::Settings;
 use crate::workload::ClientRequest;
 use client::Error;
+use protocol::proto::client as wire;
 use raft::{Entry, LogIndex, LogPosition, Membership, Role, Term};
-use replica::internal::driver::WriteRequest;
-use storage::internal::Outcome;
-use storage::state::{MemoryEngine, StateReader};
-use transport::proto::client as wire;
+use replica::consensus::driver::WriteRequest;
+use storage::state::{MemoryEngine, Outcome, StateReader};
 
 /// The history, reference and safety checkers of one run.
 pub(crate) struct Checks {

@@ -3,14 +3,15 @@
 use crate::world::World;
 use crate::world::node::service::SimServiceHost;
 use crate::world::node::tasks::TaskNode;
-use protocol::internal::sharing::Ledger;
+use protocol::Response;
+use protocol::proto::client::ErrorCode;
+use protocol::sharing::Ledger;
 use raft::NodeId;
-use replica::internal::gate::{Api, Caller, Gate, GateHost, Intent, Operation, Principal, Record, Refusal, Row};
-use replica::internal::runtime::Runtime;
+use replica::gate::{Api, Caller, Gate, GateHost, Intent, Operation, Principal, Record, Row};
+use replica::serving::refusal::Refusal;
+use replica::serving::runtime::Runtime;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use transport::Response;
-use transport::proto::client::ErrorCode;
 
 /// Operations that need the role root, and whether a node may admit them without a leader. This list does not
 /// come from the gate's table, so that it notices a wrong row.

@@ -73,14 +73,14 @@ use crate::world::node::tasks::Effect;
 use crate::world::node::{Node, Pending, index_of};
 use crate::world::watchers::{AtWatcher, Watcher};
 use bytes::Bytes;
-use client::internal::policy::Failure;
-use protocol::internal::operations::LogPlace;
+use client::routing::policy::Failure;
+use protocol::proto::client as wire;
+use protocol::proto::operations::LogPlace;
 use raft::{FetchSnapshot, Load, Message};
-use replica::internal::driver::{Input, ReadWaiter};
-use replica::internal::incarnation::Bootstrap;
+use replica::consensus::driver::{Input, ReadWaiter};
+use replica::startup::incarnation::Bootstrap;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use transport::proto::client as wire;
 
 /// Faults end after this time, even if the clients have not done enough operations. Under some
 /// plans the clients make almost no progress.
@@ -250,7 +250,7 @@ pub(crate) enum FaultEnd {
 pub(crate) enum WireMessage {
     Value(Box<Message>),
     Encoded(Bytes),
-    Replica(Box<protocol::internal::replica::ReplicaMessage>),
+    Replica(Box<protocol::proto::replica::ReplicaMessage>),
 }
 
 /// The phase of a run, which determines whether faults are injected and which progress is required.

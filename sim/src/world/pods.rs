@@ -2,10 +2,10 @@
 
 use crate::settings::member_of;
 use crate::world::{AtNode, Event, World};
-use replica::internal::pod::{Plan, Situation};
+use protocol::proto::client::Member;
+use replica::startup::pod::{Plan, Situation};
 use std::collections::BTreeSet;
 use std::time::Duration;
-use transport::proto::client::Member;
 
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 

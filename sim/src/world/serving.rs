@@ -6,10 +6,11 @@ use crate::workload::{ClientRequest, is_read_transaction};
 use crate::world::node::Pending;
 use crate::world::{AtClient, AtNode, Event, World};
 use client::Error;
-use client::internal::policy::{FIND_LEADER_AFTER, Failure, Purpose, dial_timeout, silence_timeout};
+use client::routing::policy::{FIND_LEADER_AFTER, Failure, Purpose, dial_timeout, silence_timeout};
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
 use std::time::Duration;
-use transport::proto::client as wire;
-use transport::{ConnectError, Request, Response};
+use transport::ConnectError;
 
 /// A client that is looking for a new leader finds it within this time.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);

@@ -10,10 +10,10 @@ use crate::settings::Settings;
 use crate::world::node::index_of;
 use crate::world::{AtNode, Event, Phase, World};
 use bytes::Bytes;
-use client::internal::position::WatchPosition;
-use protocol::internal::successor;
+use client::kv::position::WatchPosition;
+use protocol::kv::successor;
+use protocol::proto::client as wire;
 use std::time::Duration;
-use transport::proto::client as wire;
 use wire::ErrorCode;
 
 /// How often a node reports progress on a silent watch, in milliseconds.

@@ -6,9 +6,9 @@
 mod stores;
 mod world;
 
-use client::internal::migration::cut_over::{Action, Cause, Outcome};
-use protocol::internal::control::CutOver;
-use protocol::internal::control::cut_over::Kind;
+use protocol::migration::cut_over::{Action, Cause, Outcome};
+use protocol::proto::control::CutOver;
+use protocol::proto::control::cut_over::Kind;
 use raftkv_sim::random::Random;
 use world::{Command, Fault, Stop, World};
 

@@ -1,12 +1,13 @@
 //! The two stores of a cut-over: a model of etcd, and raftkv's real state machine.
 
 use bytes::Bytes;
-use protocol::internal::control::{Attempt, Claim, Copy, Lease, Migration, Pair, Replay, Step, request, step};
+use protocol::proto::control::{Attempt, Claim, Copy, Lease, Migration, Pair, Replay, Step, request, step};
 use raft::{Entry, EntryKind, Membership, NodeId, Term};
-use replica::internal::requests::{RequestLimits, control_reply};
+use replica::serving::requests::{RequestLimits, control_reply};
 use std::collections::BTreeSet;
-use storage::internal::{BatchEncoder, Command, EncodedCommand, Outcome, Put};
-use storage::state::{Bootstrap, MemoryEngine, STATE_FORMAT, StateMachine};
+use storage::format::STATE_FORMAT;
+use storage::payload::{BatchEncoder, Command, EncodedCommand, Put};
+use storage::state::{Bootstrap, MemoryEngine, Outcome, StateMachine};
 
 pub(super) const MEMBERS: usize = 3;
 /// The lease of the program that holds a lock.

@@ -1,8 +1,8 @@
 //! Processes that run the real coordinator, and the network between them and the two stores.
 
 use super::stores::{Cluster, Etcd, MEMBERS, claim};
-use client::internal::migration::cut_over::{Action, Coordinator, Event, Observation, Outcome, StopCommand};
-use protocol::internal::control::{Empty, Stage, Step, request, step};
+use protocol::migration::cut_over::{Action, Coordinator, Event, Observation, Outcome, StopCommand};
+use protocol::proto::control::{Empty, Stage, Step, request, step};
 
 /// What an operator runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

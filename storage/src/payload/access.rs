@@ -23,7 +23,6 @@ const PERMISSION_END: u8 = 1 << 2;
 
 /// A change to users and roles.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct AccessChange {
     /// The access revision that the author read. If the current access revision differs, nothing is
     /// changed.
@@ -36,7 +35,6 @@ pub struct AccessChange {
 
 /// A user or a role to write, or to remove (`None`).
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum AccessRow {
     /// A user.
     User(String, Option<User>),
@@ -46,7 +44,6 @@ pub enum AccessRow {
 
 /// A user.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct User {
     /// The hash of the password, with its parameters. `None` if the user cannot log in with a
     /// password.
@@ -57,7 +54,6 @@ pub struct User {
 
 /// A role, which is a set of permissions.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Role {
     /// The permissions, in any order. They may overlap.
     pub permissions: Vec<Permission>,
@@ -65,7 +61,6 @@ pub struct Role {
 
 /// A role's rights in a range of keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Permission {
     /// The first key.
     pub start: Bytes,

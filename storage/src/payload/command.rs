@@ -16,7 +16,6 @@ const FREE_RESPONSES: u64 = 16;
 /// A command in the log. It borrows its bytes: from the request when encoding, from the log entry when
 /// applying.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum Command<'a> {
     /// Writes one key.
     Put(Put<'a>),
@@ -126,7 +125,6 @@ pub enum Command<'a> {
 
 /// A command in a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct BatchItem<'a> {
     /// Its session, if it has one.
     pub session: Option<SessionCall>,

@@ -30,7 +30,6 @@ const REPLACE_SETTINGS: u8 = 19;
 
 /// A command of a migration from etcd. It changes nothing unless its preconditions hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum MigrationCommand<'a> {
     /// Starts a migration into an empty state, or takes over the unfinished migration from `source`.
     /// That abandons a cut-over that has begun, and fails if the cut-over is sealed.
@@ -61,9 +60,8 @@ pub enum MigrationCommand<'a> {
     ChangeNotes(Vec<(&'a [u8], &'a [u8])>),
 }
 
-/// One step of an attempt to cut over. [`CutOverStage`](crate::internal::CutOverStage) shows their order.
+/// One step of an attempt to cut over. [`CutOverStage`](crate::state::CutOverStage) shows their order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum CutOverStep {
     /// Begins the next attempt. Its owner may fence etcd afterwards.
     Begin {
@@ -93,7 +91,6 @@ pub enum CutOverStep {
 
 /// An alarm of etcd's API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct Alarm {
     /// The ID of the member for which the alarm was raised. The alarm affects all members.
     pub member: u64,
@@ -103,7 +100,6 @@ pub struct Alarm {
 
 /// The kinds of alarms, with etcd's numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum AlarmKind {
     /// Refuses puts and new leases.
     NoSpace = 1,
@@ -121,7 +117,6 @@ impl AlarmKind {
 
 /// One step of a migration.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum MigrationStep<'a> {
     /// Advances to this revision of etcd, compacts all history, and starts to copy at the first key.
     StartCopy {
@@ -179,7 +174,6 @@ pub enum MigrationStep<'a> {
 
 /// A key with the metadata that it has in etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct CopiedPair<'a> {
     /// The key.
     pub key: &'a [u8],
@@ -198,7 +192,6 @@ pub struct CopiedPair<'a> {
 /// Leases that are created with the IDs that they have in etcd. An existing lease gets the new time
 /// to live.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct CopiedLeases {
     /// The ID of each lease, and its time to live in milliseconds. Neither is zero.
     pub leases: Vec<(u64, u64)>,

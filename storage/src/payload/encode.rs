@@ -59,7 +59,6 @@ impl EncodedCommand {
     ///
     /// # Panics
     /// If a part is longer than 4 GiB, or if a [control command](Command::is_control) has a session.
-    #[doc(hidden)]
     #[must_use]
     pub fn of(command: &Command<'_>, session: Option<SessionCall>) -> EncodedCommand {
         assert!(session.is_none() || !command.is_control(), "{command:?} cannot belong to a session");
@@ -72,7 +71,6 @@ impl EncodedCommand {
     ///
     /// # Errors
     /// Fails if any part of the batch cannot be decoded.
-    #[doc(hidden)]
     pub fn split(payload: &Bytes) -> Result<Vec<EncodedCommand>, DecodeError> {
         let (mut decoder, mut commands) = (BatchDecoder::new(payload), Vec::new());
         while let Some(bytes) = decoder.next_undecoded().transpose()? {
@@ -116,7 +114,6 @@ impl EncodedCommand {
 
     /// Returns the same command, with the owner of the lease or the session that it creates. Call this
     /// before [`as_user`](EncodedCommand::as_user).
-    #[doc(hidden)]
     #[must_use]
     pub fn owned_by(&self, owner: &Owner) -> EncodedCommand {
         self.wrapped(KIND_OWNED, [&owner.encode(), &[]], FORMAT_WITH_OWNERS)
@@ -144,7 +141,6 @@ impl EncodedCommand {
     }
 
     /// The oldest format in effect in which a follower may forward this command.
-    #[doc(hidden)]
     #[must_use]
     pub fn forwarding_format(&self) -> u32 {
         if self.session.is_some() { FORMAT_WITH_SHORTCUTS } else { FORMAT_WITH_FORWARDING }
@@ -157,7 +153,6 @@ impl EncodedCommand {
     }
 
     /// The tag of the command, if a follower has forwarded it.
-    #[doc(hidden)]
     #[must_use]
     pub fn tag(&self) -> Option<ForwardTag> {
         ForwardTag::of(&self.bytes[4..])
@@ -188,14 +183,12 @@ impl EncodedCommand {
     }
 
     /// Whether the command only renews a lease.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_renewal(&self) -> bool {
         self.is_renewal
     }
 
     /// Whether no other command should follow in the same entry, because this one may be very large.
-    #[doc(hidden)]
     #[must_use]
     pub fn ends_entry(&self) -> bool {
         self.ends_entry
@@ -225,7 +218,6 @@ impl BatchEncoder {
 
     /// Appends a command without a session. The caller must have checked the limits on keys and
     /// values. Panics if a part is longer than 4 GiB.
-    #[doc(hidden)]
     pub fn push(&mut self, command: &Command<'_>) {
         self.begin();
         self.buffer.reserve(COMMAND_HEADER_BYTES + 32 + payload_bytes(command));
@@ -241,7 +233,6 @@ impl BatchEncoder {
     }
 
     /// Appends an encoded command with a tag.
-    #[doc(hidden)]
     pub fn append_forwarded(&mut self, command: &EncodedCommand, tag: ForwardTag) {
         self.begin();
         match command.session {

@@ -13,7 +13,6 @@ const HEADER_BYTES: usize = 21;
 
 /// Identifies a forwarded command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct ForwardTag {
     /// A random ID of the process that has forwarded the command.
     pub process: u64,

@@ -15,7 +15,6 @@ const DISPUTE_CLOCK: u8 = 25;
 
 /// The reason why history was discarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum CompactionCause {
     /// A client has asked for it.
     Request = 1,
@@ -38,7 +37,6 @@ impl CompactionCause {
 
 /// A control command that changes no key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum HistoryCommand {
     /// Relates the cluster time to the wall clock. The first such command starts to date the revisions.
     SetClock {

@@ -24,7 +24,7 @@
 //! the other nodes' states, so the node has to stop ([`DecodeError::Unknown`]). *Invalid* bytes
 //! have no meaning in any version. Examples are a length that points past the end of the input, and
 //! an empty key. On every node, invalid bytes result in
-//! [`Outcome::Invalid`](crate::internal::Outcome::Invalid) and change nothing.
+//! [`Outcome::Invalid`](crate::state::Outcome::Invalid) and change nothing.
 //!
 //! A batch of version 2 carries the cluster's time. Versions, kinds and flags are written only if
 //! the *format in effect* allows them (`format.rs`, [`EncodedCommand::format`]). The format in
@@ -111,7 +111,6 @@ const CONDITION_VALUE: u8 = 3;
 
 /// A put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Put<'a> {
     /// The key. Must not be empty.
     pub key: &'a [u8],
@@ -143,7 +142,6 @@ impl<'a> Put<'a> {
 
 /// The lease that a put binds its key to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum LeaseBinding {
     /// No lease: the key stays until it is deleted.
     None,
@@ -164,7 +162,6 @@ pub enum LeaseBinding {
 /// delete of a single key always fits, but in a transaction single keys count like other keys. Both
 /// returned and rewritten values count as kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RangeLimits {
     /// The maximum number of keys.
     pub keys_max: u32,
@@ -175,7 +172,6 @@ pub struct RangeLimits {
 /// Limits on leases. They bound the memory for all leases, and the work of revoking or expiring a
 /// lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LeaseLimits {
     /// The maximum number of leases, including single-key leases.
     pub leases_max: u32,
@@ -185,7 +181,6 @@ pub struct LeaseLimits {
 
 /// A condition for a put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Condition<'a> {
     /// The key does not exist.
     Absent,
@@ -198,7 +193,6 @@ pub enum Condition<'a> {
 /// The session of a command, and the command's sequence number in it. A command that arrives twice
 /// is applied once. Requires format 4.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct SessionCall {
     /// The session ID. Must not be zero.
     pub session: u64,
@@ -212,7 +206,6 @@ pub struct SessionCall {
 
 /// Keys from `start`, inclusive, to `end`, exclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct KeyRange<'a> {
     /// The first possible key.
     pub start: &'a [u8],
@@ -246,7 +239,6 @@ impl<'a> KeyRange<'a> {
 
 /// The cost of applying a command, as far as it is known in advance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum WorkKind {
     /// The cost is about proportional to the command's own size.
     KnownCost,
@@ -280,7 +272,6 @@ pub const VALUES_IN_MEMORY_MAX: u32 = 32;
 
 /// Why a batch or one of its commands cannot be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum DecodeError {
     /// A newer program wrote it. A node that has to apply the entry must stop.
     #[error("{0}")]
@@ -293,7 +284,6 @@ pub enum DecodeError {
 
 /// A feature of a command that this program does not know.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum UnknownFeature {
     /// The version of the batch format.
     #[error("batch format version {found} is unknown; this program supports version {known}")]
@@ -341,7 +331,6 @@ pub enum UnknownFeature {
 
 /// Why a command is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum InvalidCommand {
     /// A length points past the end of the input. The rest of the entry cannot be read.
     #[error("the command is truncated: it declares {needed} more bytes, but only {available} remain")]

@@ -12,7 +12,6 @@ use std::sync::Arc;
 /// What a quota limits. The state machine enforces the three kinds that have a constant here, and only
 /// stores the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct QuotaKind(pub u8);
 
 impl QuotaKind {
@@ -85,7 +84,6 @@ impl Quotas {
 
 /// The caller that has asked for a lease or a session, or a group of such callers.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct Owner {
     /// The name of the user or in the certificate. It is empty for a client without a name.
     pub name: Arc<str>,

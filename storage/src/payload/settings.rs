@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 
 /// The settings that are stored in the cluster. The state machine interprets only the quotas.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct StoredSettings {
     /// The values that override the configuration files, by the ID of the setting.
     pub values: BTreeMap<u32, u64>,

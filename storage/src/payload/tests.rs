@@ -133,7 +133,7 @@ fn every_command_in_a_session_can_be_decoded() {
         for command in examples() {
             let mut encoder = BatchEncoder::new();
             let encoded = EncodedCommand::of(&command, Some(call));
-            assert_eq!(encoded.format(), crate::state::FORMAT_WITH_TRANSACTIONS);
+            assert_eq!(encoded.format(), crate::format::FORMAT_WITH_TRANSACTIONS);
             encoder.append_encoded(&encoded);
             let payload = encoder.take();
             let items: Vec<_> = BatchDecoder::new(&payload).collect();
@@ -163,7 +163,7 @@ fn access_change() -> AccessChange {
 
 #[test]
 fn a_command_can_be_sent_by_a_user() {
-    use crate::state::FORMAT_WITH_ACCESS;
+    use crate::format::FORMAT_WITH_ACCESS;
     let call = SessionCall { session: 1, sequence: 2, oldest: 1 };
     for session in [None, Some(call)] {
         for command in [examples(), vec![Command::ChangeAccess(access_change())]].concat() {
@@ -220,7 +220,7 @@ fn damaged_rows_of_users_and_roles_are_refused() {
 
 #[test]
 fn commands_of_format_4_need_format_4() {
-    use crate::state::{FORMAT_WITH_TRANSACTIONS, STATE_FORMAT_OLDEST};
+    use crate::format::{FORMAT_WITH_TRANSACTIONS, STATE_FORMAT_OLDEST};
     for command in new_examples() {
         assert_eq!(command.format(), FORMAT_WITH_TRANSACTIONS, "{command:?}");
     }

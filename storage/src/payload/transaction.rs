@@ -22,7 +22,6 @@ const KEYS_LOADED_AHEAD_MAX: usize = 8;
 
 /// A transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Transaction<'a> {
     /// The compares. All of them must hold for `success` to be applied.
     pub compares: Vec<Compare<'a>>,
@@ -37,7 +36,6 @@ pub struct Transaction<'a> {
 /// A key that does not exist has zero as its revisions, version and lease. It has no value, and no
 /// compare of a value holds for it. An empty range is compared like such a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Compare<'a> {
     /// The keys.
     pub range: KeyRange<'a>,
@@ -49,7 +47,6 @@ pub struct Compare<'a> {
 
 /// The property of a key that a compare uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum CompareTarget<'a> {
     /// The number of writes since the key was created.
     Version(u64),
@@ -66,7 +63,6 @@ pub enum CompareTarget<'a> {
 /// A relation between two values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Relation {
     /// They are equal.
     Equal = 1,
@@ -93,7 +89,6 @@ impl Relation {
 
 /// An operation of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Operation<'a> {
     /// Writes one key. A condition is not allowed; use a compare.
     Put(Put<'a>),
@@ -112,7 +107,6 @@ pub enum Operation<'a> {
 
 /// A read of a range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RangeRead<'a> {
     /// The keys.
     pub range: KeyRange<'a>,
@@ -166,7 +160,6 @@ impl<'a> RangeRead<'a> {
 /// The property that key-value pairs are sorted by. Ties are broken by key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[repr(u8)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum SortBy {
     /// The key.
     #[default]
@@ -183,7 +176,6 @@ pub enum SortBy {
 
 /// Why a transaction is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum TransactionError {
     /// It may write a key twice, so one revision would have two values.
     #[error("the transaction writes one key twice, or writes it and deletes a range that holds it")]

@@ -10,7 +10,6 @@ use bytes::{BufMut, BytesMut};
 
 /// The credentials that end with their user.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct EndedCredentials<'a> {
     /// The subject of a revocation of certificates, and its time in seconds since 1970.
     pub revocation: Option<(&'a [u8], u64)>,

@@ -10,7 +10,6 @@ use thiserror::Error;
 /// Opening the state or applying to it failed. After an error from `apply`, no more entries are
 /// applied.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum StateError {
     /// The engine failed.
     #[error(transparent)]
@@ -78,7 +77,6 @@ pub enum StateError {
 
 /// A read failed.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ReadError {
     /// The requested revision is older than the compacted revision.
     #[error("revision {requested} has been compacted; the oldest readable revision is {compacted}")]
@@ -113,7 +111,6 @@ pub enum ReadError {
 /// A stored row is not in a form that this program writes, so the disk or the file is damaged.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("the row {} of table {table:?} is damaged: {cause}; leave this node stopped, do not start it with an empty directory, and see \"A node has damaged or missing data\" in docs/operations/troubleshooting.md", key.escape_ascii())]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct CorruptRow {
     /// The table.
     pub table: Table,

@@ -50,7 +50,6 @@ use std::sync::Arc;
 
 /// The initial contents of a new state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Bootstrap {
     /// The cluster's name. A state that belongs to another cluster is rejected.
     pub cluster: String,
@@ -171,7 +170,6 @@ impl<E: Engine> StateMachine<E> {
     }
 
     /// The settings that are stored in the cluster.
-    #[doc(hidden)]
     #[must_use]
     pub fn settings(&self) -> &Arc<StoredSettings> {
         &self.in_memory.settings
@@ -230,7 +228,6 @@ impl<E: Engine> StateMachine<E> {
     }
 
     /// Replaces the thresholds. All members must use the same thresholds for the same entries.
-    #[doc(hidden)]
     pub fn set_thresholds(&mut self, thresholds: Thresholds) {
         self.reader.set_thresholds(&thresholds);
         self.thresholds = thresholds;
@@ -257,7 +254,6 @@ impl<E: Engine> StateMachine<E> {
     ///
     /// If the entries do not follow the last applied one. A gap in the log is a bug, and no entry
     /// after it may be applied.
-    #[doc(hidden)]
     pub fn apply_all(&mut self, entries: &[Entry], outcomes: &mut Vec<AppliedEntry>) -> Result<(), StateError> {
         let before = outcomes.len();
         while let rest = &entries[outcomes.len() - before..]
@@ -278,7 +274,6 @@ impl<E: Engine> StateMachine<E> {
     ///
     /// If `entries` is empty or does not follow the last applied entry. A gap in the log is a bug,
     /// and no entry after it may be applied.
-    #[doc(hidden)]
     pub fn apply_prefix(&mut self, entries: &[Entry], outcomes: &mut Vec<AppliedEntry>) -> Result<(), StateError> {
         assert!(!entries.is_empty(), "a run of no entries");
         if self.failed {

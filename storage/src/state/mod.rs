@@ -54,30 +54,40 @@ mod store;
 pub(crate) mod tables;
 mod work;
 
-pub use crate::format::{
-    FORMAT_WITH_ACCESS, FORMAT_WITH_AUDIT, FORMAT_WITH_TIME, FORMAT_WITH_TRANSACTIONS, STATE_FORMAT,
-    STATE_FORMAT_OLDEST,
-};
-pub use apply::RunBounds;
+pub use apply::{AGE_STEPS, RunBounds};
 pub use audit::{AuditLog, AuditRecord, AuditSettings, PendingReceipt};
+pub use engine::disk_reads::DiskReads;
 pub use engine::layered::{Base, Layered, LayeredBatch, LayeredCursor, LayeredSnapshot, Row};
 pub use engine::memory::{MemoryBatch, MemoryCursor, MemoryEngine, MemorySnapshot};
-pub use engine::rocks::{RocksBatch, RocksCursor, RocksEngine, RocksOptions, RocksSnapshot, RocksStatistics};
+pub use engine::rocks::{
+    RocksBatch, RocksCursor, RocksEngine, RocksOptions, RocksSnapshot, RocksStatistics, ScrubPosition,
+};
 pub use engine::{Batch, Cursor, Engine, EngineError, Snapshot, Table};
 pub use error::{CorruptRow, ReadError, StateError};
 pub use machine::{Bootstrap, StateMachine};
-pub use outcome::{OperationOutcome, RangeOutcome, TransactionOutcome};
+pub use outcome::{AppliedEntry, OperationOutcome, Outcome, RangeOutcome, TransactionOutcome};
+pub use purge::{PurgeProgress, StatePurge};
 pub use range::{RevisionFilter, SelectionTooLarge};
 pub use read::budget::ReadBudget;
 pub use read::changes::{Change, ChangePosition, Changes, Interest, PartBounds};
 pub use read::evaluate::EvaluationError;
+pub use read::history_size::HistorySize;
 pub use read::pin::PIN_TIME_MAX;
 pub use read::reader::{LeaseWithKeys, StateReader};
 pub use read::scan::{Scan, ScanOptions};
+pub use read::timeline::{OldestTime, RevisionAt, Timeline};
 pub use reclaim::{Reclaimed, Reclaimer};
+pub use restore::replay::{Calendar, Replay, ReplayError, Stop};
 pub use restore::{NewStart, Summary};
 pub use store::{IncomingState, StateStore, StoreError};
-pub use tables::access::{Access, Denied, OWN_KEYS, ROOT, Right};
+pub use tables::access::{Access, Denied, OWN_KEYS, ROOT, Right, named_leases};
+pub use tables::cut_over::{CutOver, CutOverStage};
 pub use tables::layout::{KeyValue, LayoutError};
-pub use tables::lease::LeaseStatus;
+pub use tables::lease::{LEASES_MAX, LeaseStatus};
+pub use tables::restrictions::past::{Fork, Hold, Past};
+pub use tables::restrictions::{Migration, MigrationPhase, Restriction, Restrictions};
+pub use tables::session::ResponseLimits;
+pub use tables::thresholds::Thresholds;
+pub use tables::times::{Doubt, RESOLUTION_MS};
+pub use tables::usage::{Owners, PrefixUsage, Size, Usage};
 pub use work::{Tally, Work};

@@ -9,7 +9,6 @@ use raft::LogIndex;
 
 /// The outcome of one log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct AppliedEntry {
     /// The entry.
     pub index: LogIndex,
@@ -24,7 +23,6 @@ pub struct AppliedEntry {
 
 /// The outcome of one command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum Outcome {
     /// The key was written.
     Put {
@@ -240,7 +238,6 @@ impl Outcome {
     }
 
     /// Whether a returned value was written before this revision, so that it may be compacted.
-    #[doc(hidden)]
     #[must_use]
     #[expect(clippy::wildcard_enum_match_arm, reason = "most outcomes have no key-value pairs")]
     pub fn has_value_before(&self, revision: u64) -> bool {
@@ -286,7 +283,6 @@ fn bytes_of<'a>(pairs: impl IntoIterator<Item = &'a KeyValue>) -> usize {
 
 /// The results of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct TransactionOutcome {
     /// Whether all compares held.
     pub succeeded: bool,
@@ -296,7 +292,6 @@ pub struct TransactionOutcome {
 
 /// The result of one operation in a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum OperationOutcome {
     /// The key was written.
     Put {
@@ -318,7 +313,6 @@ pub enum OperationOutcome {
 
 /// The result of a range read.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RangeOutcome {
     /// The key-value pairs in the requested order.
     pub pairs: Vec<KeyValue>,

@@ -29,7 +29,6 @@ pub struct StatePurge {
 
 /// What a purge does next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum PurgeProgress {
     /// It waits for reads that still use the old rows or files.
     Waiting,

@@ -80,7 +80,6 @@ pub(super) fn compare_holds(compare: &Compare<'_>, pair: Option<Pair<'_>>) -> bo
 
 /// The revisions that a pair may have, both ends inclusive; `None` means no bound.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RevisionFilter {
     /// Leaves out keys last written before this revision.
     pub mod_revision_min: Option<u64>,
@@ -127,7 +126,6 @@ pub(super) enum Offered {
 /// The pairs to keep would take more memory than allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("the result would take more than {bytes_max} bytes of memory; set a limit, or sort by key")]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct SelectionTooLarge {
     /// The bound, in bytes: keys, values, and the overhead of each pair.
     pub bytes_max: u64,

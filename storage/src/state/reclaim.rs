@@ -183,7 +183,6 @@ impl CompactionFilter for DeadRowFilter {
 
 /// The result of one step of a [`Reclaimer`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Reclaimed {
     /// There was nothing to do.
     Nothing,
@@ -409,7 +408,6 @@ impl StateReader<RocksEngine> {
     ///
     /// # Errors
     /// Fails if RocksDB cannot list its files.
-    #[doc(hidden)]
     pub fn current_bytes(&self) -> Result<u64, StateError> {
         Ok(self.engine().database().files(Table::Current)?.bytes)
     }
@@ -418,7 +416,6 @@ impl StateReader<RocksEngine> {
     ///
     /// # Errors
     /// Fails if the directory cannot be listed.
-    #[doc(hidden)]
     pub fn directory_bytes(&self) -> std::io::Result<u64> {
         let files = std::fs::read_dir(self.engine().directory())?;
         Ok(files.filter_map(|file| file.ok()?.metadata().ok()).map(|file| file.len()).sum())

@@ -51,7 +51,6 @@ pub struct StateStore {
 /// The contents of a received snapshot, after all its blocks were read and their checksums
 /// verified.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct IncomingState {
     /// The last applied entry.
     pub position: LogPosition,
@@ -65,7 +64,6 @@ pub struct IncomingState {
 
 /// Why an operation of the store failed. Nothing was deleted.
 #[derive(Debug, Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum StoreError {
     /// An operation on the file system failed.
     #[error("cannot {operation} {}: {source}", path.display())]

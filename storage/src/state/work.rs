@@ -22,7 +22,6 @@ pub(super) fn rows_of(bytes: usize) -> u64 {
 
 /// The commands of one kind, and their work beyond their own size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Tally {
     /// The number of commands.
     pub commands: u64,
@@ -41,7 +40,6 @@ impl Tally {
 
 /// The work since the state machine was opened, for each kind in [`WorkKind::UNKNOWN_COST`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Work(pub [Tally; WorkKind::UNKNOWN_COST.len()]);
 
 impl Work {

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 /// Why a call to an open log failed.
 #[derive(Debug, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum LogError {
     /// The entries have been compacted. The log is not affected.
     #[error("log entry {first} has been compacted away: the log starts after {start}")]
@@ -83,7 +82,6 @@ impl LogError {
 
 /// The damage at an offset of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Damage {
     /// No record header with a valid checksum.
     #[error("no valid record header")]
@@ -144,7 +142,6 @@ pub enum Damage {
 
 /// Why a log could not be opened. Nothing was changed, except with [`OpenError::Log`].
 #[derive(Debug, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum OpenError {
     /// A setting is out of its bounds.
     #[error("log setting {setting} is {value}, which is not between {min} and {max}: correct the configuration")]

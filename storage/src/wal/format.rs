@@ -97,7 +97,6 @@ impl FileHeader {
 
 /// The kind of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum RecordKind {
     /// The first record of a segment. It makes older segments unnecessary.
     Head,

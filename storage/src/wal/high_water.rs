@@ -31,7 +31,6 @@ const FILE_BYTES: usize = 8192;
 
 /// How much of the log has been flushed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Mark {
     /// The sequence of the last write.
     pub write_sequence: u64,

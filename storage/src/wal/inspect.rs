@@ -18,7 +18,6 @@ use std::path::{Path, PathBuf};
 /// Why a log could not be inspected.
 #[derive(Debug, thiserror::Error)]
 #[error("could not read {}", file.display())]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct InspectError {
     /// The file or directory.
     pub file: PathBuf,
@@ -49,7 +48,6 @@ pub struct SegmentSummary {
 
 /// The header of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct SegmentHeader {
     /// The salt of the checksums, new for each use of the file.
     pub epoch: u64,
@@ -63,7 +61,6 @@ pub struct SegmentHeader {
 
 /// A record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RecordSummary {
     /// The segment.
     pub file: PathBuf,
@@ -93,7 +90,6 @@ pub struct RecordSummary {
 
 /// The result that opening the log would have.
 #[derive(Debug)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Verdict {
     /// It would open. A torn tail would be dropped.
     Opens {

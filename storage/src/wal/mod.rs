@@ -100,6 +100,7 @@ pub use format::{ENTRY_BYTES_MAX, FORMAT_VERSION, RecordKind};
 pub use high_water::Mark as HighWaterMark;
 pub use inspect::{InspectError, Inspection, RecordSummary, Records, SegmentHeader, SegmentSummary, Verdict};
 pub use log::SegmentedLog;
+pub use log::purge::PurgeStep;
 pub use recover::holds_log;
 
 /// The durable log of one node. The log thread owns it; [`LogStore::reader`] creates readers for
@@ -151,13 +152,11 @@ pub trait LogStore: Send {
     /// # Errors
     ///
     /// If a file cannot be read.
-    #[doc(hidden)]
     fn find_displaced(&mut self) -> Result<Option<PathBuf>, LogError> {
         Ok(None)
     }
 
     /// Whether the last search for a displaced file has missed a segment that is no longer written.
-    #[doc(hidden)]
     fn lacks_old_segment(&self) -> bool {
         false
     }
@@ -167,7 +166,6 @@ pub trait LogStore: Send {
     /// # Errors
     ///
     /// If a file cannot be written or removed.
-    #[doc(hidden)]
     fn purge(&mut self, _step: log::purge::PurgeStep) -> Result<(), LogError> {
         Err(LogError::io("purge", std::path::Path::new("the log"), std::io::ErrorKind::Unsupported.into()))
     }
@@ -175,7 +173,6 @@ pub trait LogStore: Send {
 
 /// A hard state, entries, or both.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LogWrite {
     /// The term and vote, if they changed.
     pub hard_state: Option<HardState>,
@@ -200,19 +197,16 @@ pub trait ReadEntries: Send + Sync {
     fn entries(&self, range: LogRange, bytes_max: usize) -> Result<Vec<Entry>, LogError>;
 
     /// See [`LogReader::without_poisoning`].
-    #[doc(hidden)]
     fn try_entries(&self, range: LogRange, bytes_max: usize) -> Result<Vec<Entry>, LogError> {
         self.entries(range, bytes_max)
     }
 
     /// See [`LogReader::scrub`].
-    #[doc(hidden)]
     fn scrub(&self, _segment: u64) -> Result<(), LogError> {
         Ok(())
     }
 
     /// See [`LogReader::segments`].
-    #[doc(hidden)]
     fn segments(&self) -> Range<u64> {
         0..0
     }
@@ -237,21 +231,18 @@ impl LogReader {
     }
 
     /// Returns a reader whose failures do not stop the log.
-    #[doc(hidden)]
     #[must_use]
     pub fn without_poisoning(&self) -> LogReader {
         LogReader { inner: self.inner.clone(), poisons: false }
     }
 
     /// Returns the numbers of the segments that have entries.
-    #[doc(hidden)]
     #[must_use]
     pub fn segments(&self) -> Range<u64> {
         self.inner.segments()
     }
 
     /// Verifies a segment, unless it has left the log. A failure does not stop the log.
-    #[doc(hidden)]
     pub fn scrub(&self, segment: u64) -> Result<(), LogError> {
         self.inner.scrub(segment)
     }
@@ -265,7 +256,6 @@ impl std::fmt::Debug for LogReader {
 
 /// Settings of a [`SegmentedLog`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LogConfig {
     /// The group of this log.
     pub group: GroupId,
@@ -284,7 +274,6 @@ pub struct LogConfig {
 
 /// How the next segment is prepared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Preparation {
     /// By a background thread, one segment ahead. For production.
     Background,
@@ -322,7 +311,6 @@ impl LogConfig {
 
 /// The contents of a log when it was opened.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RecoveredLog {
     /// The newest durable term and vote.
     pub hard_state: HardState,
@@ -342,7 +330,6 @@ pub struct RecoveredLog {
 
 /// An incomplete last write.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct TornTail {
     /// The segment of the write.
     pub file: PathBuf,

@@ -3,11 +3,11 @@
 
 use super::support::{apply_at, apply_in_runs, batch_entry, in_session, one_at, open, plain, rocks, small_options};
 use raft::EntryKind;
-use raftkv_storage::internal::{
-    AccessChange, AccessRow, Command, EncodedCommand, EndedCredentials, LeaseBinding, LeaseLimits, Outcome, Permission,
-    Put, Role, SessionCall, User,
+use raftkv_storage::payload::{
+    AccessChange, AccessRow, Command, EncodedCommand, EndedCredentials, LeaseBinding, LeaseLimits, Permission, Put,
+    Role, SessionCall, User,
 };
-use raftkv_storage::state::{Denied, Engine, MemoryEngine, ROOT, Right, StateMachine};
+use raftkv_storage::state::{Denied, Engine, MemoryEngine, Outcome, ROOT, Right, StateMachine};
 
 fn user(name: &str, roles: &[&str]) -> AccessRow {
     let roles = roles.iter().map(|role| (*role).to_owned()).collect();
@@ -61,7 +61,7 @@ fn a_permission_that_was_taken_away_does_not_hold_for_a_write_under_way() {
     assert!(machine.reader().access().may("ann", Right::Read, only(b"a1\0")).is_err());
 }
 
-fn only(key_and_zero: &'static [u8]) -> raftkv_storage::internal::KeyRange<'static> {
+fn only(key_and_zero: &'static [u8]) -> raftkv_storage::payload::KeyRange<'static> {
     super::support::only(key_and_zero)
 }
 
@@ -203,7 +203,7 @@ fn a_user_and_its_credentials_end_together_or_not_at_all() {
                 .as_user(sender)],
         );
         let reader = machine.reader();
-        let tokens = reader.count(raftkv_storage::internal::KeyRange { start: b"token/", end: None }, None).unwrap();
+        let tokens = reader.count(raftkv_storage::payload::KeyRange { start: b"token/", end: None }, None).unwrap();
         let revoked_at = reader.restrictions().revocations.get(&b"deleted/ann"[..]).copied();
         (reader.access().user("ann").is_some(), revoked_at, tokens, reader.revision())
     };

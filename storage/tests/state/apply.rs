@@ -7,13 +7,13 @@ use super::support::{
 };
 use bytes::Bytes;
 use raft::{Entry, EntryKind, LogIndex, Membership, MembershipError, NodeId, Term};
-use raftkv_storage::internal::{
+use raftkv_storage::payload::{
     Command, Compare, CompareTarget, Condition, EncodedCommand, InvalidCommand, KeyRange, LeaseBinding, LeaseLimits,
-    Operation, Outcome, Put, RangeLimits, RangeRead, Relation, Transaction, UnknownFeature, WorkKind,
+    Operation, Put, RangeLimits, RangeRead, Relation, Transaction, UnknownFeature, WorkKind,
 };
 use raftkv_storage::state::{
-    Layered, MemoryEngine, ReadBudget, ReadError, RocksEngine, RocksOptions, RunBounds, ScanOptions, StateError, Tally,
-    Work,
+    Layered, MemoryEngine, Outcome, ReadBudget, ReadError, RocksEngine, RocksOptions, RunBounds, ScanOptions,
+    StateError, Tally, Work,
 };
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use proof::tree::{BLOCK_LEAVES, Subtrees, is_consistent, is_included};
 use proof::{Attestation, Checkpoint, MemberKey};
 use raft::{Entry, EntryKind, LogIndex, LogPosition, MemberRole, Membership, MembershipChange, NodeId, RepairId, Term};
-use raftkv_storage::internal::{BatchEncoder, Command, Put};
+use raftkv_storage::payload::{BatchEncoder, Command, Put};
 use raftkv_storage::state::{AuditRecord, AuditSettings, MemoryEngine, NewStart, StateError, StateMachine};
 
 /// A state machine, and the entries that it has applied one by one.

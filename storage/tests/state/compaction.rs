@@ -3,9 +3,9 @@
 
 use super::support::observed::ObservedEngine;
 use super::support::{apply_at, one_at, open, plain};
-use raftkv_storage::internal::{Command, KeyRange, Outcome, Put};
+use raftkv_storage::payload::{Command, KeyRange, Put};
 use raftkv_storage::state::{
-    Batch, Cursor, Engine, MemoryEngine, ReadError, ScanOptions, Snapshot, StateMachine, Table,
+    Batch, Cursor, Engine, MemoryEngine, Outcome, ReadError, ScanOptions, Snapshot, StateMachine, Table,
 };
 
 /// One key with values at revisions 2 to 6.

@@ -5,10 +5,11 @@ use super::support::{
     wait_until,
 };
 use raft::{Entry, LogPosition, NodeId};
-use raftkv_storage::internal::Command;
+use raftkv_storage::format::STATE_FORMAT;
+use raftkv_storage::payload::Command;
 use raftkv_storage::state::{
-    Bootstrap, Engine, MemoryEngine, RocksEngine, STATE_FORMAT, ScanOptions, StateError, StateMachine, StateReader,
-    StateStore, StoreError, Table,
+    Bootstrap, Engine, MemoryEngine, RocksEngine, ScanOptions, StateError, StateMachine, StateReader, StateStore,
+    StoreError, Table,
 };
 use std::path::Path;
 

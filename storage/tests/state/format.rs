@@ -3,10 +3,9 @@
 use super::support::{apply_in_runs, open};
 use bytes::Bytes;
 use raft::{Entry, EntryKind, LogIndex, Term};
-use raftkv_storage::internal::{BatchEncoder, Command, LeaseBinding, Outcome, Put};
-use raftkv_storage::state::{
-    FORMAT_WITH_TIME, MemoryEngine, STATE_FORMAT, STATE_FORMAT_OLDEST, StateError, StateMachine,
-};
+use raftkv_storage::format::{FORMAT_WITH_TIME, STATE_FORMAT, STATE_FORMAT_OLDEST};
+use raftkv_storage::payload::{BatchEncoder, Command, LeaseBinding, Put};
+use raftkv_storage::state::{MemoryEngine, Outcome, StateError, StateMachine};
 
 fn batch(index: u64, command: &Command<'_>, time_ms: Option<u64>) -> Entry {
     let mut encoder = BatchEncoder::new();

@@ -1,7 +1,7 @@
 //! The superseded values of format 7, which are stored in the order of their revisions.
 
 use super::support::{apply, apply_at, one_at, open, put, raise_format, rocks};
-use raftkv_storage::internal::Command;
+use raftkv_storage::payload::Command;
 use raftkv_storage::state::{
     Batch, ChangePosition, Engine, Interest, MemoryEngine, PartBounds, ReadError, Reclaimed, Reclaimer, ScanOptions,
     StateMachine, Table,

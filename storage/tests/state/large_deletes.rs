@@ -1,10 +1,8 @@
 //! A delete of many keys takes a path of its own, which must have the same result as the usual path.
 
 use super::support::{apply_at, open, plain, rocks};
-use raftkv_storage::internal::{
-    Command, EncodedCommand, KeyRange, LeaseBinding, LeaseLimits, Outcome, Put, RangeLimits,
-};
-use raftkv_storage::state::{Engine, MemoryEngine, ScanOptions, StateMachine};
+use raftkv_storage::payload::{Command, EncodedCommand, KeyRange, LeaseBinding, LeaseLimits, Put, RangeLimits};
+use raftkv_storage::state::{Engine, MemoryEngine, Outcome, ScanOptions, StateMachine};
 
 const KEYS: u64 = 12_000;
 const RANGE: KeyRange<'static> = KeyRange { start: b"dir/", end: Some(b"dir0") };

@@ -5,7 +5,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 use raft::{Entry, LogIndex, LogPosition, Term};
-use raftkv_storage::internal::KeyRange;
+use raftkv_storage::payload::KeyRange;
 use raftkv_storage::state::{
     Batch, ChangePosition, Cursor, Engine, Interest, Layered, MemoryEngine, NewStart, PartBounds, RocksEngine,
     ScanOptions, Snapshot, StateMachine, Table,

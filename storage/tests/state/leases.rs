@@ -2,8 +2,8 @@
 
 use super::support::{NO_LIMITS, apply_at, one_at, only, open, plain, rocks, small_options};
 use bytes::Bytes;
-use raftkv_storage::internal::{Command, KeyRange, LeaseBinding, LeaseLimits, Outcome, Put};
-use raftkv_storage::state::{Engine, LeaseStatus, MemoryEngine, NewStart, RocksEngine, StateMachine};
+use raftkv_storage::payload::{Command, KeyRange, LeaseBinding, LeaseLimits, Put};
+use raftkv_storage::state::{Engine, LeaseStatus, MemoryEngine, NewStart, Outcome, RocksEngine, StateMachine};
 
 const LIMITS: LeaseLimits = LeaseLimits { leases_max: 100, keys_max: 3 };
 const EXPIRE: Command<'static> = Command::Expire { leases_max: 100, sessions_max: 100, keys_max: 100 };

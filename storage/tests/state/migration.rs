@@ -2,11 +2,13 @@
 
 use super::support::{NO_LIMITS, apply_in_runs, batch_entry, in_session, open, plain};
 use raft::Entry;
-use raftkv_storage::internal::{
+use raftkv_storage::payload::{
     Alarm, AlarmKind, Command, CopiedLeases, CopiedPair, CutOverStep, EncodedCommand, KeyRange, LeaseLimits,
-    MigrationCommand, MigrationPhase, MigrationStep, Operation, Outcome, Put, RangeRead, Transaction,
+    MigrationCommand, MigrationStep, Operation, Put, RangeRead, Transaction,
 };
-use raftkv_storage::state::{ChangePosition, Interest, MemoryEngine, PartBounds, ReadError, ScanOptions, StateMachine};
+use raftkv_storage::state::{
+    ChangePosition, Interest, MemoryEngine, MigrationPhase, Outcome, PartBounds, ReadError, ScanOptions, StateMachine,
+};
 
 const OWNER: u64 = 77;
 const LEASE: u64 = 9;

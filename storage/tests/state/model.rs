@@ -9,10 +9,9 @@ use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 use raft::Entry;
-use raftkv_storage::internal::{Outcome, Thresholds};
 use raftkv_storage::state::{
-    Cursor, Engine, KeyValue, MemoryEngine, ReadError, RocksEngine, RunBounds, ScanOptions, Snapshot, StateMachine,
-    StateReader, Table,
+    Cursor, Engine, KeyValue, MemoryEngine, Outcome, ReadError, RocksEngine, RunBounds, ScanOptions, Snapshot,
+    StateMachine, StateReader, Table, Thresholds,
 };
 use sim::model::Model;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Range reads with options, over a state that is read in several parts.
 
 use super::support::{apply_in_runs, entries, open, put};
-use raftkv_storage::internal::{KeyRange, RangeRead, SortBy};
+use raftkv_storage::payload::{KeyRange, RangeRead, SortBy};
 use raftkv_storage::state::{
     KeyValue, MemoryEngine, ReadError, RevisionFilter, ScanOptions, SelectionTooLarge, StateReader,
 };

@@ -2,10 +2,9 @@
 
 use super::support::{Owned, apply, delete, open, put, rocks};
 use bytes::Bytes;
-use raftkv_storage::internal::Thresholds;
 use raftkv_storage::state::{
     Cursor, Engine, EngineError, KeyValue, MemoryBatch, MemoryCursor, MemoryEngine, MemorySnapshot, ScanOptions,
-    Snapshot, Table,
+    Snapshot, Table, Thresholds,
 };
 use std::hint::black_box;
 use std::sync::Arc;

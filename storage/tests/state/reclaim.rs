@@ -8,10 +8,10 @@ use super::support::{
     small_options, wait_until,
 };
 use raft::{Entry, EntryKind, Term};
-use raftkv_storage::internal::{BatchEncoder, Command, KeyRange, Outcome, Put};
+use raftkv_storage::payload::{BatchEncoder, Command, KeyRange, Put};
 use raftkv_storage::state::{
-    Batch, ChangePosition, Cursor, Engine, Interest, MemoryEngine, PIN_TIME_MAX, PartBounds, ReadError, Reclaimed,
-    Reclaimer, RocksEngine, RocksOptions, Scan, ScanOptions, Snapshot, StateMachine, StateReader, Table,
+    Batch, ChangePosition, Cursor, Engine, Interest, MemoryEngine, Outcome, PIN_TIME_MAX, PartBounds, ReadError,
+    Reclaimed, Reclaimer, RocksEngine, RocksOptions, Scan, ScanOptions, Snapshot, StateMachine, StateReader, Table,
 };
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,10 +1,8 @@
 //! Sessions: a command that arrives twice is applied once, and gets the same response both times.
 
 use super::support::{NO_LIMITS, apply_at, in_session, one_at, open, plain, rocks, small_options};
-use raftkv_storage::internal::{
-    Command, Condition, EncodedCommand, KeyRange, Outcome, Put, ResponseLimits, SessionCall, Thresholds,
-};
-use raftkv_storage::state::{Engine, MemoryEngine, RocksEngine, StateMachine};
+use raftkv_storage::payload::{Command, Condition, EncodedCommand, KeyRange, Put, SessionCall};
+use raftkv_storage::state::{Engine, MemoryEngine, Outcome, ResponseLimits, RocksEngine, StateMachine, Thresholds};
 
 const EXPIRE: Command<'static> = Command::Expire { leases_max: 100, sessions_max: 100, keys_max: 100 };
 

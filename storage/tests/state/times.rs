@@ -2,10 +2,11 @@
 
 use super::support::{apply_in_runs, batch_entry, open, plain};
 use raft::{Entry, Term};
-use raftkv_storage::internal::{
-    Calendar, Command, CompactionCause, HistoryCommand, OldestTime, Outcome, Put, Replay, ReplayError, Stop,
+use raftkv_storage::payload::{Command, CompactionCause, HistoryCommand, Put};
+use raftkv_storage::state::{
+    Calendar, Cursor, Engine, MemoryEngine, OldestTime, Outcome, Replay, ReplayError, Snapshot, StateMachine, Stop,
+    Table,
 };
-use raftkv_storage::state::{Cursor, Engine, MemoryEngine, Snapshot, StateMachine, Table};
 
 const OFFSET_MS: u64 = 1_000_000;
 

@@ -3,12 +3,12 @@
 
 use super::support::{NO_LIMITS, apply_at, one_at, only, open, plain};
 use bytes::Bytes;
-use raftkv_storage::internal::{
-    Command, Compare, CompareTarget, KeyRange, LeaseBinding, LeaseLimits, Operation, Outcome, Put, RangeLimits,
-    RangeRead, Relation, SortBy, Transaction,
+use raftkv_storage::payload::{
+    Command, Compare, CompareTarget, KeyRange, LeaseBinding, LeaseLimits, Operation, Put, RangeLimits, RangeRead,
+    Relation, SortBy, Transaction,
 };
 use raftkv_storage::state::{
-    KeyValue, MemoryEngine, OperationOutcome, RangeOutcome, RunBounds, StateMachine, TransactionOutcome,
+    KeyValue, MemoryEngine, OperationOutcome, Outcome, RangeOutcome, RunBounds, StateMachine, TransactionOutcome,
 };
 
 type Machine = StateMachine<MemoryEngine>;

@@ -18,9 +18,6 @@ struct Shared {
     evicted: Notify,
 }
 
-// The released responders have this trait, which the lock of parking_lot would remove.
-impl std::panic::RefUnwindSafe for Shared {}
-
 /// A request or a stream, which keeps its connection from being idle until this value is dropped.
 #[derive(Debug)]
 pub struct InProgress(Arc<Shared>);

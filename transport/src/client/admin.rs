@@ -19,7 +19,6 @@ pub type AdminReply = Pin<Box<dyn Future<Output = Result<Bytes, Box<wire::Error>
 
 /// Why a maintenance request has no reply.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum AdminError {
     /// The node responded with an error.
     #[error("{}", .0.message)]

@@ -3,9 +3,9 @@
 use crate::quic::frame::{ENVELOPE_BYTES, Frame, KIND_AT, put_frame};
 use bytes::BytesMut;
 use prost::Message as _;
-use protocol::internal::Source;
-use protocol::internal::replica::ForwardedRequest;
 use protocol::proto::client as wire;
+use protocol::proto::replica::ForwardedRequest;
+use protocol::sharing::Source;
 use protocol::{Request, Response};
 
 /// Frame kinds of the client protocol. Requests are odd, replies even.

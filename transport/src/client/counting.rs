@@ -10,7 +10,6 @@ const DEPTH_MAX: usize = 100;
 
 /// Returns the number of compares and operations in an encoded transaction, including nested ones.
 /// etcd's `TxnRequest` and our `Transaction` have the same field numbers for them.
-#[doc(hidden)]
 #[must_use]
 pub fn count_transaction_parts(transaction: &[u8]) -> usize {
     count_parts(transaction, DEPTH_MAX)

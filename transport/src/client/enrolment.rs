@@ -46,7 +46,6 @@ const LINGER: Duration = Duration::from_secs(2);
 
 /// Why an enrolment at one node failed.
 #[derive(Debug, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum EnrolError {
     /// The node cannot be reached. The token was not sent.
     #[error(transparent)]
@@ -79,7 +78,7 @@ pub async fn enrol(
         write(&mut send, kind::HELLO, &wire::Empty {}).await?;
         let mut reader = FrameReader::new(receive);
         let authorities: wire::Authorities =
-            read(&mut reader, kind::HELLO_REPLY, protocol::internal::maintenance::REQUEST_BYTES_MAX).await?;
+            read(&mut reader, kind::HELLO_REPLY, protocol::maintenance::REQUEST_BYTES_MAX).await?;
         check_node(&connection, &authorities.pem, authority_hashes)?;
         let reply = admin::exchange(send, reader, request).await?;
         Ok(wire::EnrolReply::decode(reply).map_err(admin::broken)?)

@@ -60,11 +60,10 @@ use futures_util::future::{BoxFuture, FutureExt};
 use pki::Certificate;
 use pki::{Identity, Role, Subject};
 use prost::Message as _;
-use protocol::internal::Source;
-use protocol::internal::maintenance::MaintenanceRequest;
-use protocol::internal::replica::ClientHello;
-use protocol::internal::sharing::{Ledger, Plan, Resource};
+use protocol::maintenance::MaintenanceRequest;
 use protocol::proto::client as wire;
+use protocol::proto::replica::ClientHello;
+use protocol::sharing::{Ledger, Plan, Resource, Source};
 use protocol::{Request, Response};
 use quinn::{Connection, SendStream, VarInt};
 use rustls::pki_types::CertificateDer;
@@ -92,14 +91,12 @@ pub trait ClientService: Send + Sync + 'static {
 
     /// Returns a future that ends with a reason as soon as a certificate of this chain is revoked. If one
     /// is revoked already, the first poll returns the reason. By default, no certificate is revoked.
-    #[doc(hidden)]
     fn until_revoked(&self, _chain: &[CertificateDer<'_>], _source: &Source) -> BoxFuture<'static, String> {
         Box::pin(std::future::pending())
     }
 
     /// Decides whether a client may keep a new connection, and returns a value that is dropped when the
     /// connection ends. The error is the reason for the client. By default, accepts every connection.
-    #[doc(hidden)]
     fn admit_connection(
         &self,
         _client: &Identity,
@@ -111,21 +108,18 @@ pub trait ClientService: Send + Sync + 'static {
 
     /// Returns the ledger and the counter of unread bytes, if the service owns that memory.
     /// The ledger then replaces [`ClientLimits::request_bytes_total_max`].
-    #[doc(hidden)]
     fn memory(&self) -> Option<(Arc<Ledger>, Arc<AtomicUsize>)> {
         None
     }
 
     /// Returns where to send the datagrams of a client that wants to reach this address through this
     /// node, if the address is that of a member. By default, nothing is relayed.
-    #[doc(hidden)]
     fn relay_target(&self, _address: &str) -> Option<String> {
         None
     }
 
     /// Returns the current maximum sizes of a key and of a value, if they can change while the listener
     /// runs. They then replace the sizes in [`ClientLimits`].
-    #[doc(hidden)]
     fn size_limits(&self) -> Option<(usize, usize)> {
         None
     }
@@ -167,7 +161,6 @@ pub trait ClientService: Send + Sync + 'static {
     }
 
     /// Handles a maintenance request of any schema. By default, accepts only those for [`admin`](Self::admin).
-    #[doc(hidden)]
     fn maintain(&self, client: &Identity, _source: &Arc<Source>, request: MaintenanceRequest) -> AdminReply {
         if let MaintenanceRequest::Admin(request) = request {
             self.admin(client, request)
@@ -183,7 +176,6 @@ pub trait ClientService: Send + Sync + 'static {
     }
 
     /// Like [`enrol`](Self::enrol), with the address of the program.
-    #[doc(hidden)]
     fn enrol_from(&self, _address: SocketAddr, request: protocol::proto::admin::EnrolRequest) -> AdminReply {
         self.enrol(request)
     }
@@ -194,7 +186,6 @@ pub(crate) const SHUTTING_DOWN: &str = "the node is shutting down";
 
 /// Limits of the client port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ClientLimits {
     /// The maximum number of concurrent connections. Default 4,096.
     pub connections_max: usize,
@@ -379,7 +370,6 @@ impl ClientListener {
     }
 
     /// Returns the entrance for clients that cannot use UDP.
-    #[doc(hidden)]
     #[must_use]
     pub fn tcp_entrance(&self) -> Arc<TcpEntrance> {
         self.entrance.clone()
@@ -405,7 +395,6 @@ impl ClientListener {
     }
 
     /// Like [`drain`](Self::drain), but also gives the clients a moment to read the ends of their scans and watches.
-    #[doc(hidden)]
     pub async fn drain_lingering(&self, time_max: Duration) {
         self.drain_as(Drain::Lingering, time_max).await;
     }

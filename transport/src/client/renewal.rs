@@ -1,14 +1,13 @@
 //! Issues the certificates of a renewal. The CLI signs them with the CA's key, and a leader signs
 //! them with its issuing certificate (`docs/decisions/0014-certificates.md`).
 
-use crate::proto::admin::{Certificates, PublicKeys};
 use bytes::Bytes;
 use pki::{Authority, Holder, LEAF_VALIDITY, PkiError, PublicKey, Validity};
+use protocol::proto::admin::{Certificates, PublicKeys};
 use raft::NodeId;
 use std::time::Duration;
 
 /// One change to a node's certificates, which the node applies atomically.
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct Renewal<'a> {
     /// The CA that signs the order and the certificates. The node must already trust it.
     pub authority: &'a Authority,
@@ -25,7 +24,8 @@ impl Renewal<'_> {
     ///
     /// # Errors
     /// When a key or a host name is malformed.
-    pub fn certify(&self, node: NodeId, keys: PublicKeys) -> Result<Certificates, PkiError> {
+    pub fn certify(&self, node: u64, keys: PublicKeys) -> Result<Certificates, PkiError> {
+        let node = NodeId(node);
         let validity = Validity::lasting(self.leaves.unwrap_or(LEAF_VALIDITY));
         let certify = |holder: Holder, key: Option<Bytes>, is_wanted: bool| {
             let key = key.filter(|_| is_wanted);

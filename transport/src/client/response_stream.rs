@@ -12,7 +12,7 @@ use crate::client::activity::InProgress;
 use crate::quic::error::RefusalCode;
 use crate::quic::frame::put_frame;
 use bytes::{Bytes, BytesMut};
-use protocol::internal::sharing::STALL_TIME_MAX;
+use protocol::sharing::STALL_TIME_MAX;
 use quinn::{SendStream, WriteError};
 use std::future::Future;
 use std::sync::Arc;
@@ -23,7 +23,6 @@ use tokio::time::timeout;
 
 /// Why nothing more can be sent for a scan or a watch.
 #[derive(Debug, Clone, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum AnswerClosed {
     /// The client stopped reading, or disconnected.
     #[error("the client stopped reading the response: {0}")]

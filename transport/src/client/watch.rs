@@ -13,9 +13,8 @@ use crate::quic::frame::{ENVELOPE_BYTES, put_envelope};
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
-use protocol::internal::Source;
-use protocol::internal::sharing::{Account, Reservation, Resource, keeping};
 use protocol::proto::client as wire;
+use protocol::sharing::{Account, Reservation, Resource, Source, keeping};
 use std::future::Future;
 use std::sync::Arc;
 
@@ -67,7 +66,6 @@ pub struct WatchFrame(Vec<Bytes>);
 
 impl WatchFrame {
     /// Keeps the memory reserved until the client has acknowledged the whole reply.
-    #[doc(hidden)]
     #[must_use]
     pub fn holding(mut self, memory: Reservation) -> WatchFrame {
         let last = self.0.pop().map(|last| keeping(last, memory));
@@ -86,7 +84,6 @@ pub struct WatchResponder {
 
 impl WatchResponder {
     /// Returns the client's end of the connection.
-    #[doc(hidden)]
     #[must_use]
     pub fn source(&self) -> &Arc<Source> {
         &self.source

@@ -15,7 +15,6 @@ pub const REVISION_BYTES_MAX: usize = 1 << 30;
 
 /// Why a watch ended.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum WatchError {
     /// The node ended the watch with an error.
     #[error("{}", .0.message)]

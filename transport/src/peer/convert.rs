@@ -14,7 +14,6 @@ use raft::{
 
 /// Why bytes are not a valid message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum MalformedMessage {
     /// The bytes are not the expected protobuf message.
     #[error("the body cannot be decoded: {0}")]

@@ -13,9 +13,8 @@ use crate::quic::{self, Endpoint, tls};
 use bytes::BytesMut;
 use futures_util::future::{Either, select};
 use prost::Message as _;
-use protocol::Verdict;
-use protocol::internal::PeerResponse;
 use protocol::proto::peer as wire;
+use protocol::{PeerResponse, Verdict};
 use quinn::Connection;
 use raft::NodeId;
 use std::net::SocketAddr;
@@ -63,7 +62,7 @@ impl Dialler<'_> {
     }
 
     pub(super) async fn dial(self, address: &str) -> Result<Dialled, ConnectError> {
-        let remotes = crate::internal::look_up(address).await?;
+        let remotes = crate::look_up(address).await?;
         dial::race_addresses(address, &remotes, TimeLimit::new(DIAL_TIMEOUT), |remote| {
             self.dial_remote(address, remote)
         })

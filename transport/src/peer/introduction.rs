@@ -6,7 +6,7 @@
 
 use futures_util::future::BoxFuture;
 use protocol::Verdict;
-use protocol::internal::operations::Settings;
+use protocol::proto::operations::Settings;
 use raft::NodeId;
 use std::io;
 
@@ -22,13 +22,11 @@ pub trait Introductions: Send + Sync + 'static {
     fn judged(&self, by: NodeId, verdict: Verdict);
 
     /// Returns the settings of this node. Without them, only the digests of the settings are compared.
-    #[doc(hidden)]
     fn settings(&self) -> Option<Settings> {
         None
     }
 
     /// Receives the settings of a peer that tries to connect. Must not block.
-    #[doc(hidden)]
     fn heard_settings(&self, _peer: NodeId, _settings: &Settings) {}
 }
 

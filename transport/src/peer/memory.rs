@@ -23,7 +23,6 @@ use std::sync::Arc;
 
 /// The behaviour of a link, in one direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Link {
     /// Delivers messages.
     #[default]
@@ -39,7 +38,6 @@ pub enum Link {
 
 /// A message in transit.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Pending {
     /// The sender.
     pub from: NodeId,
@@ -54,10 +52,6 @@ pub struct Pending {
 pub struct MemoryHub {
     state: Arc<Mutex<State>>,
 }
-
-// Released versions have these traits, which the locks of parking_lot would remove.
-impl std::panic::RefUnwindSafe for MemoryHub {}
-impl std::panic::UnwindSafe for MemoryHub {}
 
 struct State {
     handlers: BTreeMap<NodeId, InboundHandler>,
@@ -211,10 +205,6 @@ pub struct MemoryTransport {
     id: NodeId,
     hub: MemoryHub,
 }
-
-// Released versions have these traits, which the locks of parking_lot would remove.
-impl std::panic::RefUnwindSafe for MemoryTransport {}
-impl std::panic::UnwindSafe for MemoryTransport {}
 
 impl PeerTransport for MemoryTransport {
     fn send(&self, to: NodeId, message: Message) -> Result<(), SendError> {

@@ -55,8 +55,8 @@ use pki::ClusterId;
 use protocol::InboundPermit;
 use protocol::PeerSet;
 use protocol::Reception;
-use protocol::internal::operations::LinkInUse;
-use protocol::internal::replica::ReplicaMessage;
+use protocol::proto::operations::LinkInUse;
+use protocol::proto::replica::ReplicaMessage;
 use quinn::VarInt;
 use raft::{Message, NodeId};
 use std::io;
@@ -104,13 +104,11 @@ pub trait PeerTransport: Send + Sync {
     ///
     /// # Errors
     /// As [`send`](PeerTransport::send).
-    #[doc(hidden)]
     fn send_to_replica(&self, to: NodeId, _message: ReplicaMessage) -> Result<(), SendError> {
         Err(SendError::NotConnected { to })
     }
 
     /// The bytes of forwarded writes and entries that wait for the link to a peer.
-    #[doc(hidden)]
     fn unsent_bytes(&self, _to: NodeId) -> usize {
         0
     }
@@ -119,13 +117,11 @@ pub trait PeerTransport: Send + Sync {
     fn set_peers(&self, peers: PeerSet);
 
     /// Says whether this node is the leader, whose list of addresses is the newest.
-    #[doc(hidden)]
     fn set_leading(&self, _is_leading: bool) {}
 }
 
 /// Why a message was not queued. The message is dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum SendError {
     /// The queue to the peer is full.
     #[error("the queue to node {to} is full")]
@@ -149,7 +145,6 @@ pub enum SendError {
 
 /// An event on the links.
 #[derive(Debug)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Inbound {
     /// A message arrived.
     Message {
@@ -186,7 +181,6 @@ type ReplicaHandler = Box<dyn Fn(NodeId, ReplicaMessage, InboundPermit) + Send +
 
 /// Limits of the links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PeerLimits {
     /// The maximum number of messages queued in one stream to one peer. Default 8,192.
     pub queue_messages_max: usize,
@@ -215,7 +209,6 @@ impl Default for PeerLimits {
 
 /// Configuration of the links. The cluster and this node's ID come from the credentials.
 #[derive(Clone)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PeerConfig {
     /// The address to listen on.
     pub bind: SocketAddr,
@@ -255,7 +248,6 @@ pub(crate) struct Counters {
 
 /// Counts since the links started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PeerCounts {
     /// Messages handed to QUIC.
     pub sent: u64,
@@ -347,7 +339,6 @@ impl PeerLinks {
     }
 
     /// Like [`start_with_introductions`](PeerLinks::start_with_introductions), with a choice of paths.
-    #[doc(hidden)]
     pub fn start_on(
         order: PathOrder,
         config: PeerConfig,
@@ -391,13 +382,11 @@ impl PeerLinks {
     }
 
     /// Accepts the tunnels of peers on a TCP port, in the current runtime.
-    #[doc(hidden)]
     pub fn serve_tunnels(&self, listener: tokio::net::TcpListener) {
         self.tcp_port.lock().spawn(tcp_port::accept_tunnels(listener, self.entrance.clone()));
     }
 
     /// Describes the link to each peer.
-    #[doc(hidden)]
     #[must_use]
     pub fn in_use(&self) -> Vec<LinkInUse> {
         self.roster.links_in_use()
@@ -411,7 +400,6 @@ impl PeerLinks {
 
     /// Passes the messages that are not part of Raft to `handler`, which must not block. Until then,
     /// they are dropped. Only the first call has an effect.
-    #[doc(hidden)]
     pub fn serve_replicas(&self, handler: impl Fn(NodeId, ReplicaMessage, InboundPermit) + Send + Sync + 'static) {
         self.shared.replica.get_or_init(|| Box::new(handler));
     }
@@ -457,7 +445,6 @@ impl PeerLinks {
     }
 
     /// Returns why the latest attempt to connect to this peer has failed, unless it is connected.
-    #[doc(hidden)]
     #[must_use]
     pub fn dial_error(&self, peer: NodeId) -> Option<String> {
         self.roster.link(peer)?.dial_error()

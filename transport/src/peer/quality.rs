@@ -4,7 +4,7 @@
 //! burst of traffic therefore does not count.
 
 use parking_lot::Mutex;
-use protocol::internal::operations::LinkInUse;
+use protocol::proto::operations::LinkInUse;
 use quinn::{Connection, ConnectionStats};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -91,7 +91,7 @@ impl Quality {
     pub(super) fn report(&self) -> LinkInUse {
         let mut history = self.0.lock();
         history.judge(Instant::now());
-        LinkInUse { unchanged_ms: protocol::internal::milliseconds(history.changed_at.elapsed()), ..history.latest }
+        LinkInUse { unchanged_ms: protocol::kv::milliseconds(history.changed_at.elapsed()), ..history.latest }
     }
 }
 

@@ -30,7 +30,7 @@ use crate::quic::Endpoint;
 use crate::quic::error::{Refusal, RefusalCode};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use protocol::PeerSet;
-use protocol::internal::operations::LinkInUse;
+use protocol::proto::operations::LinkInUse;
 use raft::NodeId;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -17,7 +17,6 @@ use std::time::Duration;
 /// Why one side closed a connection that TLS had accepted, or reset a stream. These are the QUIC
 /// application codes of both protocols.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum RefusalCode {
     /// A normal close: the process is shutting down, or the connection is no longer needed.
     Done,
@@ -118,7 +117,6 @@ impl Refusal {
 
 /// Why a connection could not be established.
 #[derive(Debug, Clone, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ConnectError {
     /// The address is not `host:port`, or its host does not resolve.
     #[error("{address} does not resolve: {detail}")]
@@ -263,7 +261,6 @@ impl ConnectError {
 
 /// Why links or a listener could not be started.
 #[derive(Debug, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum StartError {
     /// The certificate is not a node certificate.
     #[error("the certificate {identity} is not a node certificate: use the node's own certificate")]

@@ -11,8 +11,7 @@
 //! The additional CAs name a user only through a common name, as in etcd. They cannot issue an
 //! identity in this cluster, because whoever requests a certificate can often choose its URIs.
 
-use pki::internal::{may_sign, provider};
-use pki::{ClusterId, Identity};
+use pki::{ClusterId, Identity, may_sign, provider};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime};

@@ -1,7 +1,7 @@
 //! TLS for a node's HTTPS port, over TCP.
 //!
 //! Its clients are programs like `curl`, which compare the host name with the server's certificate.
-//! So the port has a certificate of its own ([`Authority::issue_https`](crate::Authority)), with
+//! So the port has a certificate of its own ([`Authority::issue_https`](pki::Authority)), with
 //! host names and without a raftkv identity. That certificate may also come from a CA other than
 //! the cluster's.
 //!
@@ -12,9 +12,7 @@
 
 use crate::quic::etcd_clients::EtcdClientVerifier;
 use crate::quic::tls::{CredentialPaths, certificates, certified_key, read, root_store};
-use pki::CredentialsError;
-use pki::internal::{may_sign, provider};
-use pki::{ClusterId, Identity, IdentityError, Subject};
+use pki::{ClusterId, CredentialsError, Identity, IdentityError, Subject, may_sign, provider};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use rustls::server::WebPkiClientVerifier;
@@ -90,7 +88,6 @@ pub fn https_config_with(
 ///
 /// # Errors
 /// When a file cannot be used. Each error names the file and the next step.
-#[doc(hidden)]
 pub fn https_config_of(
     cluster: Option<&ClusterId>,
     paths: &CredentialPaths,

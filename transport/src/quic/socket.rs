@@ -227,7 +227,8 @@ mod errors {
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
-    use crate::{Authority, Credentials, LEAF_VALIDITY, Validity};
+    use crate::Credentials;
+    use pki::{Authority, LEAF_VALIDITY, Validity};
 
     #[tokio::test]
     async fn a_false_report_is_checked_with_a_ping() {

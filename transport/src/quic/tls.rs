@@ -23,10 +23,7 @@ use crate::quic::verifier::{ClientVerifier, OwnCertificate, ServerVerifier};
 use crate::revocations::Revocations;
 use aws_lc_rs::hmac;
 use parking_lot::RwLock;
-use pki::Certificate;
-use pki::CredentialsError;
-use pki::internal::{provider, without_bom};
-use pki::{ClusterId, Identity, IdentityError, Role};
+use pki::{Certificate, ClusterId, CredentialsError, Identity, IdentityError, Role, provider, without_bom};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use raft::NodeId;
 use rustls::client::WantsClientCert;
@@ -45,7 +42,6 @@ pub(crate) const ENROLMENT_ALPN: &[u8] = b"raftkv-enrol/1";
 
 /// A protocol, negotiated by TLS. Each has its own port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Protocol {
     /// Between nodes.
     Peer,
@@ -66,7 +62,6 @@ impl Protocol {
 
 /// Paths of the three PEM files.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct CredentialPaths {
     /// The authority's certificate.
     pub authority: PathBuf,
@@ -88,10 +83,6 @@ pub struct Credentials {
     accepts_expired: bool,
     revocations: Revocations,
 }
-
-// Released versions have these traits, which the locks of parking_lot would remove.
-impl std::panic::RefUnwindSafe for Credentials {}
-impl std::panic::UnwindSafe for Credentials {}
 
 /// The part of [`Credentials`] that a renewal replaces.
 #[derive(Debug)]
@@ -341,7 +332,7 @@ fn for_quic(mut config: rustls::ClientConfig, alpn: &[u8]) -> Arc<QuicClientConf
 }
 
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, CredentialsError> {
-    pki::internal::small_file::read(path).map_err(|cause| {
+    pki::small_file::read(path).map_err(|cause| {
         if cause.kind() == io::ErrorKind::NotFound {
             CredentialsError::Missing { path: path.to_owned() }
         } else {
@@ -455,7 +446,6 @@ pub(crate) fn check_peer(
 
 /// The parameters that TLS negotiated for one connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Negotiated {
     /// The TLS version. QUIC and our configuration allow only 1.3.
     pub tls_version: &'static str,

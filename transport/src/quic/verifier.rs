@@ -3,7 +3,7 @@
 //! open.
 
 use crate::quic::tls::Credentials;
-use pki::internal::provider;
+use pki::provider;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, verify_server_cert_signed_by_trust_anchor};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};

@@ -1,13 +1,14 @@
 //! Helpers for the tests: a cluster's certificates, a simple service, and waiting for conditions.
 #![allow(dead_code, reason = "each test program uses a part of it")]
 
-use protocol::internal::Source;
+use pki::{Authority, ClusterId, Identity, LEAF_VALIDITY, Validity};
+use protocol::proto::client as wire;
+use protocol::sharing::Source;
+use protocol::{Request, Response};
 use raft::NodeId;
-use raftkv_transport::internal::Activity;
-use raftkv_transport::proto::client as wire;
 use raftkv_transport::{
-    AnswerClosed, Authority, ClientLimits, ClientListener, ClientService, ClusterId, Credentials, EncodedWatchEvent,
-    Identity, LEAF_VALIDITY, Request, Responder, Response, ScanResponder, Validity, WatchResponder,
+    Activity, AnswerClosed, ClientLimits, ClientListener, ClientService, Credentials, EncodedWatchEvent, Responder,
+    ScanResponder, WatchResponder,
 };
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};

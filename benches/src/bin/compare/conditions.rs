@@ -1,7 +1,7 @@
 //! The options for the links, the disks and the memory that the test bed emulates.
 
 use crate::target::Beside;
-use client::internal::formats::parse_duration;
+use protocol::formats::parse_duration;
 use serde::Serialize;
 use std::time::Duration;
 

@@ -35,7 +35,7 @@ impl Site<'_> {
     /// Chooses a client address for each node. The next two ports are free as well.
     pub(crate) fn choose_addresses(self) -> anyhow::Result<Vec<SocketAddr>> {
         let host = |machine| if self.is_on_testbed { testbed::address(machine) } else { Ipv4Addr::LOCALHOST };
-        let ports = raftkv::ports::free_runs_of_three(self.nodes.into())?;
+        let ports = raftkv::launch::ports::free_runs_of_three(self.nodes.into())?;
         Ok((1..=self.nodes).map(host).zip(ports).map(SocketAddr::from).collect())
     }
 

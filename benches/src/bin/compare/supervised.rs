@@ -103,7 +103,7 @@ impl Supervised {
 
     /// Returns the last lines of the log, indented.
     pub(crate) fn log_tail(&self) -> String {
-        raftkv::internal::launch::log_tail(&self.log)
+        raftkv::launch::log_tail(&self.log)
     }
 
     fn terminate(&mut self) {

@@ -8,12 +8,9 @@ use super::SEPARATOR;
 use crate::client::Client;
 use crate::error::Error;
 use bytes::Bytes;
-use protocol::internal::successor;
-use protocol::kv::KeyValue;
-use protocol::kv::Range;
-use protocol::kv::{Operation, OperationOutcome, Transaction};
+use protocol::kv::{KeyValue, Operation, OperationOutcome, Range, Transaction, successor};
+use protocol::proto::client as wire;
 use std::sync::Once;
-use transport::proto::client as wire;
 
 /// The maximum number of keys in one response. Other data may have the same prefix as a lock.
 const PAGE_KEYS: u64 = 1000;

@@ -8,10 +8,10 @@ use crate::failure::Failure;
 use crate::output::print_stderr;
 use crate::process::input;
 use clap::Args;
-use client::internal::admin::messages::EnrolRequest;
-use client::internal::atomic_file::{directory_of, replace};
-use client::internal::invitation::Invitation;
-use client::internal::renewal::PrivateKey;
+use client::admin::invitation::Invitation;
+use pki::PrivateKey;
+use pki::atomic_file::{directory_of, replace};
+use protocol::proto::admin::EnrolRequest;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -32,8 +32,7 @@ pub(crate) struct LoginArguments {
 
 pub(crate) async fn run(arguments: LoginArguments, globals: &Globals) -> Result<(), Failure> {
     let token = match &*arguments.token {
-        "-" => client::internal::small_file::read_text(input::explicit()?)
-            .map_err(|cause| Failure::io("standard input", &cause))?,
+        "-" => pki::small_file::read_text(input::explicit()?).map_err(|cause| Failure::io("standard input", &cause))?,
         _ => arguments.token,
     };
     let mut invitation: Invitation = token.parse().map_err(Failure::usage)?;
@@ -50,8 +49,7 @@ pub(crate) async fn run(arguments: LoginArguments, globals: &Globals) -> Result<
     // The key file gets its final name in the last step. Until then, running the same command again
     // resumes with the same key.
     let new_key = dir.join("client.key.new");
-    let earlier =
-        client::internal::small_file::read_to_string(&new_key).ok().and_then(|pem| PrivateKey::from_pem(&pem));
+    let earlier = pki::small_file::read_to_string(&new_key).ok().and_then(|pem| PrivateKey::from_pem(&pem));
     let is_resumed = earlier.is_some();
     if !is_resumed && client::check_absent(&dir).is_err() {
         return Err(Failure::usage(format!("{} is not empty; nothing is overwritten", dir.display()))
@@ -59,7 +57,7 @@ pub(crate) async fn run(arguments: LoginArguments, globals: &Globals) -> Result<
     }
     let private = earlier.map_or_else(|| PrivateKey::generate(invitation.algorithm()), Ok);
     let private = private.map_err(|cause| Failure::other(cause.to_string()))?;
-    let _new = client::internal::NewFolder::create(&dir).map_err(|cause| Failure::named_file(&dir, &cause))?;
+    let _new = pki::NewFolder::create(&dir).map_err(|cause| Failure::named_file(&dir, &cause))?;
     write(&new_key, private.pem())?;
 
     let request = EnrolRequest { key: private.public().to_der().into(), ..EnrolRequest::default() };

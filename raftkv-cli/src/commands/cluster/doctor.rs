@@ -7,19 +7,19 @@ use crate::connection::globals::{Format, Globals};
 use crate::failure::{Code, Failure, concise};
 use crate::output::{Output, print_stderr, printable, table, write_table};
 use clap::Args;
-use client::internal::admin::operations::request::Kind;
-use client::internal::admin::operations::{Diagnosis, Empty, Link};
-use client::internal::atomic_file::AtomicFile;
-use client::internal::check_link;
-use client::internal::formats::{date, unix_seconds};
-use client::internal::health::{self, Level, Verdict};
 use client::{Client, Error, MemberStatus};
 use futures_util::future::join_all;
+use pki::atomic_file::AtomicFile;
+use protocol::formats::{date, unix_seconds};
+use protocol::health::{self, Level, Verdict};
+use protocol::proto::operations::request::Kind;
+use protocol::proto::operations::{Diagnosis, Empty, Link};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
+use transport::check_link;
 
 /// A node may need this long to test its links, if DNS is slow and nothing responds.
 pub(crate) const TIMEOUT_MIN: Duration = Duration::from_secs(30);

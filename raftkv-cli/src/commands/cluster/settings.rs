@@ -5,12 +5,13 @@ use crate::connection::globals::{Format, Globals};
 use crate::failure::{Code, Failure, REPEAT};
 use crate::output::{Output, print_result, print_stderr, table, write_table};
 use clap::Subcommand;
-use client::internal::admin::control::{SettingChange, request::Kind as Control};
-use client::internal::admin::operations::{SettingValue, Settings};
-use client::internal::settings::Setting;
 use client::{Client, Error, Member};
 use comfy_table::ColumnConstraint;
 use futures_util::future::join_all;
+use protocol::proto::control::SettingChange;
+use protocol::proto::control::request::Kind as Control;
+use protocol::proto::operations::{SettingValue, Settings};
+use protocol::settings::Setting;
 use std::io::{self, Write};
 use std::time::Duration;
 

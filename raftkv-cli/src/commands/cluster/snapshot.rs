@@ -8,10 +8,10 @@ use crate::output::{Output, human_bytes, print_stderr, printable, table, write_t
 use crate::process::interrupt;
 use backup::{Header, ReadError, Reader};
 use clap::{Args, Subcommand};
-use client::internal::admin::messages::SnapshotOptions;
-use client::internal::atomic_file::{AtomicFile, directory_of};
-use client::internal::snapshot::{ATTEMPTS_MAX, Download};
+use client::admin::snapshot::{ATTEMPTS_MAX, Download};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use pki::atomic_file::{AtomicFile, directory_of};
+use protocol::proto::admin::SnapshotOptions;
 use rustix::fs::FileType;
 use rustix::io::Errno;
 use serde_json::{Value, json};

@@ -9,8 +9,8 @@ use crate::output::{Output, print_result, print_stderr, printable, rough_duratio
 use crate::process::interrupt;
 use bytes::Bytes;
 use clap::Subcommand;
-use client::internal::formats;
 use client::{Client, LeaseInfo, NewLease, RevokedLease};
+use protocol::formats;
 use serde_json::{Value, json};
 use std::io::{self, Write};
 use std::time::Duration;

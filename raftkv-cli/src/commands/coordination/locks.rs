@@ -8,9 +8,9 @@ use crate::output::{Output, print_stderr, printable, printable_key, table, text_
 use crate::quoting::quoted;
 use bytes::Bytes;
 use clap::Args;
-use client::internal::formats;
 use client::{Client, Error, Get, KeyValue, Range, Scan};
 use futures_util::{StreamExt, stream};
+use protocol::formats;
 use serde_json::json;
 use std::ffi::OsString;
 use std::io::{self, Write};

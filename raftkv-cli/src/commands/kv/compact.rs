@@ -7,8 +7,8 @@ use crate::connection::globals::Globals;
 use crate::failure::Failure;
 use crate::output::{print_result, print_stderr};
 use clap::Args;
-use client::internal::admin::operations::{Times, TimesRequest};
 use client::{Client, Error, Level};
+use protocol::proto::operations::{Times, TimesRequest};
 use serde_json::json;
 
 /// Discard old revisions

@@ -10,8 +10,8 @@ use crate::options::{self, KeysArguments};
 use crate::output::{Output, print_stderr};
 use crate::process::{confirmation, interrupt};
 use clap::Args;
-use client::internal::formats::{self, Parts};
 use client::{Client, Delete, DeleteOutcome, Error, KeyValue, Scan};
+use protocol::formats::{self, Parts};
 use serde_json::json;
 use std::io::{self, Write};
 

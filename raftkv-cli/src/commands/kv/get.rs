@@ -12,8 +12,8 @@ use crate::output::{
 };
 use crate::quoting::quoted;
 use clap::Args;
-use client::internal::formats::{self, Parts};
 use client::{Get, KeyValue};
+use protocol::formats::{self, Parts};
 use std::ffi::OsString;
 use std::io::{self, Write};
 

@@ -3,12 +3,13 @@
 use crate::connection::connect::all_members;
 use crate::failure::{Code, Failure, concise};
 use crate::output::{print_stderr, printable};
-use client::internal::admin::control;
-use client::internal::admin::operations::{Empty, Purge, Report, request::Kind};
-use client::internal::formats::unix_milliseconds;
 use client::{Client, Error, Member};
 use futures_util::future::join_all;
 use indicatif::{ProgressBar, ProgressFinish};
+use protocol::formats::unix_milliseconds;
+use protocol::proto::control;
+use protocol::proto::operations::request::Kind;
+use protocol::proto::operations::{Empty, Purge, Report};
 use std::time::{Duration, Instant, SystemTime};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

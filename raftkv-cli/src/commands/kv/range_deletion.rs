@@ -14,8 +14,8 @@
 
 use crate::failure::{Code, Failure};
 use bytes::Bytes;
-use client::internal::successor;
 use client::{Client, Delete, DeleteOutcome, Error, Range, Scan};
+use protocol::kv::successor;
 use std::sync::Arc;
 
 /// The cluster operations that a step needs.

@@ -13,8 +13,8 @@ use crate::output::{
 use crate::quoting::quoted;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
-use client::internal::formats::{self, Parts};
 use client::{KeyValue, Range, Scan, SortBy};
+use protocol::formats::{self, Parts};
 use serde_json::json;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};

@@ -11,9 +11,9 @@ use crate::process::input::StdinArgument;
 use crate::process::source::Source;
 use bytes::Bytes;
 use clap::Args;
-use client::internal::ErrorReason;
-use client::internal::formats::{Parts, asked_parts, branch, outcome_json};
 use client::{Error, KeyValue, Level, OperationOutcome, Transaction, TransactionOutcome};
+use protocol::ErrorReason;
+use protocol::formats::{Parts, asked_parts, branch, outcome_json};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
@@ -228,8 +228,8 @@ fn print_pair(out: &mut dyn Write, kv: &KeyValue, parts: Parts, form: Format, in
 #[cfg(test)]
 mod tests {
     use super::*;
-    use client::internal::formats;
     use client::{Compare, Delete, Operation, Put, Range, Scan};
+    use protocol::formats;
 
     fn outcome() -> TransactionOutcome {
         let kv = |key: &'static [u8], value: &'static [u8]| KeyValue {

@@ -1,7 +1,8 @@
 //! Keeps automatic compaction away from a revision while a command reads it (`docs/decisions/0043-holds.md`).
 
-use client::internal::admin::operations::{Empty, HoldRequest, request::Kind};
 use client::{Client, Error, Range};
+use protocol::proto::operations::request::Kind;
+use protocol::proto::operations::{Empty, HoldRequest};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use xxhash_rust::xxh3::xxh3_64;

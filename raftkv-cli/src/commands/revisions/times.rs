@@ -2,9 +2,9 @@
 
 use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
-use client::internal::admin::operations::{Times, TimesRequest};
-use client::internal::formats::{Zone, parse_moment, unix_milliseconds};
 use client::{Client, Error, Level};
+use protocol::formats::{Zone, parse_moment, unix_milliseconds};
+use protocol::proto::operations::{Times, TimesRequest};
 use std::time::SystemTime;
 
 /// A time such as `10m` is approximate anyway, so it tolerates this difference between the clocks.

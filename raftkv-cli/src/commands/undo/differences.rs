@@ -4,7 +4,7 @@ use crate::commands::revisions::times::revision_at;
 use crate::failure::Failure;
 use crate::options::KeysArguments;
 use clap::Args;
-use client::internal::rollback::Difference;
+use client::kv::rollback::Difference;
 use client::{Client, KeyValue, Level, Range, Scan, ScanStream};
 use std::cmp::Ordering;
 

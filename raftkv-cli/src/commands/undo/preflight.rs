@@ -3,10 +3,11 @@
 use crate::failure::{Code, Failure};
 use crate::output::printable;
 use bytes::Bytes;
-use client::internal::admin::operations::{PrefixCapacity, WriteCapacity, WriteCheck, request::Kind};
-use client::internal::formats::{counted, human_bytes};
-use client::internal::rollback::Difference;
+use client::kv::rollback::Difference;
 use client::{Client, Error, Range};
+use protocol::formats::{counted, human_bytes};
+use protocol::proto::operations::request::Kind;
+use protocol::proto::operations::{PrefixCapacity, WriteCapacity, WriteCheck};
 
 /// One request checks the permissions for about this many bytes of keys.
 const KEYS_BYTES_MAX: usize = 32 << 10;

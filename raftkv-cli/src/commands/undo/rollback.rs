@@ -15,9 +15,9 @@ use crate::options::KeysArguments;
 use crate::output::{print_result, print_stderr, printable};
 use crate::process::{confirmation, interrupt};
 use clap::Args;
-use client::internal::formats::counted;
-use client::internal::rollback::{Difference, restore};
+use client::kv::rollback::{Difference, restore};
 use client::{Client, Error};
+use protocol::formats::counted;
 use serde_json::json;
 
 /// The summary names this many keys.

@@ -7,10 +7,10 @@ use super::differences::Differences;
 use crate::failure::{Code, Failure};
 use crate::process::interrupt;
 use bytes::Bytes;
-use client::internal::rollback::{Difference, restore};
-use client::internal::settings::Setting;
+use client::kv::rollback::{Difference, restore};
 use client::{Client, Error};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use protocol::settings::Setting;
 use tokio::task::JoinSet;
 
 /// The transactions in progress, and the size at which one ends.

@@ -7,7 +7,7 @@ use crate::failure::Failure;
 use crate::options::{bytes_of, warn_if_pattern};
 use crate::output::{Output, human_bytes, printable, printable_key, table, write_table};
 use clap::Args;
-use client::internal::admin::operations::{Folder, FoldersRequest};
+use protocol::proto::operations::{Folder, FoldersRequest};
 use std::ffi::OsString;
 use std::io::{self, Write};
 

@@ -5,11 +5,11 @@ pub(crate) mod quota;
 pub(crate) mod top;
 
 use crate::failure::{Code, Failure};
-use client::internal::admin::operations::request::Kind;
 use client::{Client, Error};
 use comfy_table::{CellAlignment, Table};
 use futures_util::future::join_all;
 use prost::Message;
+use protocol::proto::operations::request::Kind;
 use std::time::Duration;
 
 /// The replies of the members to one request.

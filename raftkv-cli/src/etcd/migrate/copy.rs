@@ -14,7 +14,7 @@ use crate::failure::Failure;
 use crate::output::print_stderr;
 use bytes::Bytes;
 use client::Range;
-use client::internal::admin::control::{Copy, Pair, step};
+use protocol::proto::control::{Copy, Pair, step};
 use std::future::pending;
 use std::io::{self, IsTerminal};
 use std::time::Duration;

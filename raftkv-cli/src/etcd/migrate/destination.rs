@@ -1,13 +1,13 @@
 //! Sends the steps of a migration to this cluster, one at a time, and keeps its notes there.
 
 use crate::failure::{Code, Failure};
-use client::internal::admin::control::{
-    self as wire, Attempt, Claim, Empty, Lease, Migration, Phase, Reply, Source, Step, request, step,
-};
-use client::internal::migration::notes::SOURCE;
-use client::internal::route::Doubt;
+use client::routing::route::Doubt;
 use client::{Client, Error};
 use prost::Message;
+use protocol::migration::notes::SOURCE;
+use protocol::proto::control::{
+    self as wire, Attempt, Claim, Empty, Lease, Migration, Phase, Reply, Source, Step, request, step,
+};
 use std::time::Duration;
 use tokio::time::Instant;
 

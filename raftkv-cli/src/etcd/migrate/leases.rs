@@ -11,8 +11,8 @@ use super::destination::Destination;
 use crate::etcd::Etcd;
 use crate::etcd::leases::{for_each_lease, granted_ttl, list, local_lease_id};
 use crate::failure::{Code, Failure};
-use client::internal::admin::control::{Lease, Pair, UpdateLeases, step};
 use client::{Client, LEASE_TTL_MIN, Range};
+use protocol::proto::control::{Lease, Pair, UpdateLeases, step};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

@@ -11,12 +11,12 @@ use crate::etcd::connection::{describe, has_no_access_control};
 use crate::etcd::{Etcd, EtcdOptions, format_count, format_names, snapshot};
 use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
-use backup::internal::EtcdAccess;
-use client::internal::admin::control::{CopiedPassword, Phase, request};
-use client::internal::migration::notes::{COPIED, HASHED, VERIFIED};
-use client::internal::migration::passwords::{BCRYPT_COST_MAX, FORMAT_WITH_BCRYPT, stored_form};
+use backup::EtcdAccess;
 use client::{AccessChange, AccessStatus, Client, Error};
 use etcd_api::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
+use protocol::migration::notes::{COPIED, HASHED, VERIFIED};
+use protocol::migration::passwords::{BCRYPT_COST_MAX, FORMAT_WITH_BCRYPT, stored_form};
+use protocol::proto::control::{CopiedPassword, Phase, request};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 

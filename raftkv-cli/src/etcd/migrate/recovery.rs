@@ -7,8 +7,8 @@ use crate::etcd::{Etcd, EtcdOptions};
 use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
 use client::Client;
-use client::internal::admin::control::{Phase, Stage};
-use client::internal::migration::cut_over::Coordinator;
+use protocol::migration::cut_over::Coordinator;
+use protocol::proto::control::{Phase, Stage};
 
 /// How to reach etcd, as far as the command line says.
 pub(crate) struct Given {

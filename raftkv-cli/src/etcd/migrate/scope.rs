@@ -6,7 +6,7 @@ use crate::etcd::{Etcd, OWN_PREFIX, is_own_key, is_within};
 use crate::failure::{Code, Failure};
 use crate::output::printable;
 use client::Range;
-use client::internal::admin::control::Pair;
+use protocol::proto::control::Pair;
 use std::sync::Arc;
 
 /// The part of etcd that is migrated, and the limits of this cluster.

@@ -6,8 +6,8 @@ use crate::etcd::Etcd;
 use crate::etcd::access::{Access, Definitions, ROOT};
 use crate::failure::{Code, Failure};
 use crate::output::printable;
-use client::internal::migration::notes::{BARRED, COPIED, LOGIN_NEEDS_CERTIFICATE, SET};
 use client::{AccessChange, AccessStatus, Client, User};
+use protocol::migration::notes::{BARRED, COPIED, LOGIN_NEEDS_CERTIFICATE, SET};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The restrictions that keep clients at the access that etcd allowed.

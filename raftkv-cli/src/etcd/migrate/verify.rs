@@ -7,8 +7,8 @@ use crate::etcd::pairs::{self, Page, Pairs};
 use crate::etcd::{Etcd, count_keys};
 use crate::failure::{Code, Failure};
 use crate::output::{print_stderr, printable};
-use client::internal::admin::control::Pair;
 use client::{Client, Error, KeyValue, Range, Scan};
+use protocol::proto::control::Pair;
 use tokio::sync::watch;
 
 /// How often a comparison starts again because this cluster has dropped its revision.

@@ -7,8 +7,8 @@ mod env;
 use crate::failure::Failure;
 use clap::ValueEnum;
 use client::KeyValue;
-use client::internal::formats::{self, Parts};
-use client::internal::own_keys::is_own_key;
+use client::kv::own_keys::is_own_key;
+use protocol::formats::{self, Parts};
 
 /// A format that `export` writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]

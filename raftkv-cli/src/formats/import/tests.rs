@@ -3,7 +3,7 @@
 use super::*;
 use bytes::Bytes;
 use client::KeyValue;
-use client::internal::formats::{Parts, write_line};
+use protocol::formats::{Parts, write_line};
 
 type Pairs = Vec<(u64, String, String)>;
 

@@ -6,7 +6,7 @@
 //! and semicolons separate entries.
 
 use bytes::Bytes;
-use client::internal::formats::{Problem, Relation, quoted};
+use protocol::formats::{Problem, Relation, quoted};
 
 /// A position in the input, counted from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,8 +7,8 @@ mod lexer;
 mod text;
 
 use crate::process::source::without_byte_order_mark;
-use client::internal::formats::{NOTHING_TO_DO, Problem, parse_transaction, printable};
 use client::{Range, Transaction};
+use protocol::formats::{NOTHING_TO_DO, Problem, parse_transaction, printable};
 
 /// Parses a transaction in either form. Ignores the byte order mark that some editors put at the
 /// beginning of a file.

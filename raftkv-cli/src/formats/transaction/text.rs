@@ -23,11 +23,11 @@
 
 use super::lexer::{Position, Token, tokens};
 use bytes::Bytes;
-use client::internal::formats::{
+use client::{Compare, Delete, Operation, Put, Range, Scan, SortBy, Transaction};
+use protocol::formats::{
     DEPTH_MAX, KEY_IS_EMPTY, LEASE_ID_MAX, PARTS_MAX, Problem, Relation, SORTS, compare_number, compare_value,
     not_empty, quoted, sort_by, too_many_parts, ttl,
 };
-use client::{Compare, Delete, Operation, Put, Range, Scan, SortBy, Transaction};
 
 /// Parses a transaction.
 pub(super) fn parse(input: &str) -> Result<Transaction, Problem> {

@@ -17,8 +17,8 @@ use etcd_api::etcdserverpb::{
     AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,
     AuthenticateRequest, AuthenticateResponse,
 };
+use protocol::proto::client as wire;
 use tonic::Status;
-use transport::proto::client as wire;
 use wire::AccessRefusal;
 use wire::access_change_request::Change;
 use wire::access_show_request::What;
@@ -163,7 +163,7 @@ impl EtcdApi {
 
     async fn change_access(&self, change: Change) -> Result<Changed, Status> {
         let request = wire::AccessChangeRequest { change: Some(change), session: None };
-        let reply = reply!(self.call(transport::Request::AccessChange(request)).await, AccessChange)?;
+        let reply = reply!(self.call(protocol::Request::AccessChange(request)).await, AccessChange)?;
         check_refusal(reply.refusal())?;
         Ok(Changed { header: Some(self.applied(reply.header).await?) })
     }
@@ -175,10 +175,7 @@ impl EtcdApi {
     }
 
     async fn show(&self, what: What) -> Result<wire::AccessShowReply, Status> {
-        reply!(
-            self.call(transport::Request::AccessShow(wire::AccessShowRequest { what: Some(what) })).await,
-            AccessShow
-        )
+        reply!(self.call(protocol::Request::AccessShow(wire::AccessShowRequest { what: Some(what) })).await, AccessShow)
     }
 }
 

@@ -8,12 +8,12 @@ use etcd_api::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
 };
-use replica::internal::migration::{inherited_urls, source};
-use replica::internal::requests::ReadLevel;
+use protocol::proto::client as wire;
+use replica::cluster::migration::{inherited_urls, source};
+use replica::serving::requests::ReadLevel;
 use std::net::IpAddr;
-use storage::internal::MigrationPhase;
+use storage::state::MigrationPhase;
 use tonic::Status;
-use transport::proto::client as wire;
 use wire::ErrorCode;
 use wire::member_edit::Kind;
 
@@ -103,7 +103,7 @@ impl EtcdApi {
         let is_promotion = matches!(edit, Kind::Promote(_));
         let edits = vec![wire::MemberEdit { kind: Some(edit) }];
         let change = wire::MemberChangeRequest { edits, dry_run: false };
-        let response = self.call(transport::Request::MemberChange(change)).await;
+        let response = self.call(protocol::Request::MemberChange(change)).await;
         // A lagging learner may catch up soon, so the client can retry.
         if is_promotion && is_error(&response, ErrorCode::Unavailable) {
             return Err(learner_not_ready());

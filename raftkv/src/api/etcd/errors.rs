@@ -1,12 +1,12 @@
 //! Errors with etcd's exact codes and messages, because clients match on both.
 
 use crate::service::gate::Refusal;
+use protocol::proto::client as wire;
 use std::error::Error as _;
 use std::sync::Arc;
-use storage::internal::TransactionError;
+use storage::payload::TransactionError;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
-use transport::proto::client as wire;
 use wire::ErrorCode;
 
 /// Marks the status of a request that may have been applied, for the JSON gateway.
@@ -149,7 +149,7 @@ fn status_of_code(error: &wire::Error) -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use replica::internal::driver::WriteRefusal;
+    use replica::consensus::driver::WriteRefusal;
 
     #[test]
     fn the_errors_that_a_node_sends_have_their_reasons() {
@@ -159,7 +159,7 @@ mod tests {
             (ErrorCode::Invalid, TransactionError::WritesTwice.to_string(), duplicate_key()),
             (ErrorCode::Invalid, TransactionError::TooDeep.to_string(), too_many_operations()),
         ] {
-            let status = status_of(Refusal::decode(transport::Response::error(code, message)).unwrap_err());
+            let status = status_of(Refusal::decode(protocol::Response::error(code, message)).unwrap_err());
             assert_eq!((status.code(), status.message()), (expected.code(), expected.message()));
         }
     }

@@ -26,8 +26,8 @@ use futures_util::stream::{Stream, StreamExt, iter};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use prost::Message;
-use protocol::internal::sharing::{Account, Reservation, Resource, keeping};
-use replica::internal::service::SMALL_RESPONSE_BYTES_MAX;
+use protocol::sharing::{Account, Reservation, Resource, keeping};
+use replica::serving::service::SMALL_RESPONSE_BYTES_MAX;
 use std::convert::Infallible;
 use std::io::Read;
 use std::sync::Arc;
@@ -361,7 +361,7 @@ mod tests {
     use super::*;
     use flate2::Compression;
     use flate2::read::GzEncoder;
-    use protocol::internal::sharing::{Ledger, Plan};
+    use protocol::sharing::{Ledger, Plan};
     use tonic::Code;
 
     fn account_with(resource: Resource, limit: usize) -> Account {

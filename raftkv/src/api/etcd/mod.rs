@@ -2,7 +2,7 @@
 //!
 //! Clients expect exactly the responses that etcd gives, and even match on error messages. This
 //! front end therefore translates between etcd's messages and those of the
-//! [service](replica::internal::service), and performs the same checks as etcd's own front end
+//! [service](replica::serving::service), and performs the same checks as etcd's own front end
 //! (`docs/decisions/0012-etcd-api.md`).
 //!
 //! | module | contents |
@@ -45,7 +45,7 @@ pub(super) use grpc::{has_request_stream, hold_slot, is_grpc, keep, may_stay_unr
 pub(super) use json::{JsonAnswer, JsonCalls, refused, with_current_prefix};
 pub(super) use methods::Method;
 pub(crate) use metrics::GrpcMetrics;
-use protocol::internal::Source;
+use protocol::sharing::Source;
 
 use crate::config::Configuration;
 use crate::maintenance::diagnostics::Diagnostics;

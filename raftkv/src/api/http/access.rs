@@ -15,8 +15,8 @@ use axum::response::Response;
 use futures_util::TryStreamExt;
 use http_body_util::{BodyStream, StreamBody};
 use parking_lot::Mutex;
-use protocol::internal::Source;
-use replica::internal::login::TOKEN_TTL;
+use protocol::sharing::Source;
+use replica::serving::login::TOKEN_TTL;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 

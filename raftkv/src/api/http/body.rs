@@ -10,8 +10,8 @@ use axum::http::StatusCode;
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use http_body_util::LengthLimitError;
-use protocol::internal::sharing::{ALLOWANCE_BYTES, Account, Reservation, Resource, keeping};
-use replica::internal::service::SMALL_RESPONSE_BYTES_MAX;
+use protocol::sharing::{ALLOWANCE_BYTES, Account, Reservation, Resource, keeping};
+use replica::serving::service::SMALL_RESPONSE_BYTES_MAX;
 use std::error::Error;
 use std::time::Duration;
 
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
     use axum::response::IntoResponse;
     use futures_util::FutureExt;
-    use protocol::internal::sharing::{Ledger, Plan};
+    use protocol::sharing::{Ledger, Plan};
     use std::convert::Infallible;
     use std::pin::pin;
 

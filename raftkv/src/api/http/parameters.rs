@@ -6,7 +6,7 @@
 use super::problem::Problem;
 use axum::http::Uri;
 use bytes::Bytes;
-use protocol::internal::formats::{KEY_IS_EMPTY, LEVELS, level, not_empty, quoted};
+use protocol::formats::{KEY_IS_EMPTY, LEVELS, level, not_empty, quoted};
 use protocol::kv::{Level, Range};
 
 /// The query parameters of one request. A route removes the parameters that it knows, and any

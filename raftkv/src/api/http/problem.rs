@@ -4,9 +4,9 @@ use crate::service::gate::Refusal;
 use crate::service::records::name_of;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use protocol::proto::client as wire;
 use serde::Serialize;
 use tonic::{Code, Status};
-use transport::proto::client as wire;
 use wire::ErrorCode;
 
 /// The reason why a request failed.

@@ -7,17 +7,16 @@
 use super::destination::Destination;
 use super::names::BackupName;
 use anyhow::Context;
-use backup::ReadError;
-use backup::internal::{Lineage, SEALED_BYTES_MAX, seal, unseal};
+use backup::{Lineage, ReadError, SEALED_BYTES_MAX, seal, unseal};
 use bytes::Bytes;
 use prost::Message;
-use protocol::internal::operations::{ClockDoubt, LogEntries, LogPlace};
+use protocol::proto::operations::{ClockDoubt, LogEntries, LogPlace};
 use raft::{Entry, LogIndex};
 use serde::{Deserialize, Serialize};
 use std::io::Read;
 use std::ops::RangeInclusive;
 use std::path::Path;
-use storage::internal::Doubt;
+use storage::state::Doubt;
 
 /// Heads have a constant length, because a head may be replaced after a reader has asked S3 for its length.
 const HEAD_BYTES: usize = 640;

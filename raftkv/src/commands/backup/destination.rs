@@ -4,12 +4,12 @@
 use super::location::Location;
 use super::s3::{Bucket, Multipart};
 use anyhow::Context;
-use pki::internal::atomic_file::AtomicFile;
+use pki::NewFolder;
+use pki::atomic_file::AtomicFile;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::PathBuf;
 use tokio::runtime::Handle;
-use transport::NewFolder;
 
 /// The name prefix of a file that is still being written.
 const UNFINISHED: &str = ".raftkv-backup-";

@@ -9,9 +9,9 @@ use crate::commands::{Failure, progress_bar, tell, with_causes};
 use anyhow::{Context, anyhow};
 use backup::{Header, Recipients};
 use client::Client;
-use client::internal::admin::messages::SnapshotOptions;
-use client::internal::snapshot::{ATTEMPTS_MAX, Download};
-use replica::internal::exit::CORRUPTION;
+use client::admin::snapshot::{ATTEMPTS_MAX, Download};
+use protocol::proto::admin::SnapshotOptions;
+use replica::errors::exit::CORRUPTION;
 use std::io::{self, Write};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -83,7 +83,7 @@ impl FullBackup<'_> {
         opened: &mut impl FnMut(&BackupName) -> anyhow::Result<()>,
     ) -> anyhow::Result<(BackupName, u128)> {
         let header = Header::read(&mut &download.header()[..])?;
-        header.contents.cluster.parse::<transport::ClusterId>()?;
+        header.contents.cluster.parse::<pki::ClusterId>()?;
         let name = BackupName::new(&header.contents, self.recipients.is_some());
         opened(&name)?;
         let mut out = Hashing(Xxh3::new(), destination.create(&name.full(), header.file_bytes())?);

@@ -5,8 +5,7 @@ use super::chain::Head;
 use super::destination::{Destination, concurrently};
 use super::names::{BackupName, Stored};
 use crate::commands::tell;
-use backup::ReadError;
-use backup::internal::Lineage;
+use backup::{Lineage, ReadError};
 
 pub(in crate::commands) fn read(destination: &Destination) -> anyhow::Result<Catalog> {
     let all = Stored::list(&destination.list("")?);

@@ -9,7 +9,7 @@
 //! The first two have the suffix `.age` if they are encrypted.
 
 use backup::Contents;
-use protocol::internal::formats::unix_milliseconds;
+use protocol::formats::unix_milliseconds;
 use std::ops::RangeInclusive;
 use std::time::SystemTime;
 

@@ -3,7 +3,7 @@
 use super::report::Section;
 use anyhow::anyhow;
 use raftkv::Configuration;
-use raftkv::internal::launch::preflight;
+use raftkv::launch::preflight;
 use rustix::fs::{Access, access, statfs, statvfs};
 use rustix::io::Errno;
 use std::fs;

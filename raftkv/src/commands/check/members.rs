@@ -5,10 +5,10 @@ use crate::commands::Failure;
 use anyhow::anyhow;
 use client::Client;
 use futures_util::future::join_all;
-use protocol::internal::operations::{Empty, Settings, request::Kind};
-use raftkv::Configuration;
-use raftkv::internal::credentials_of;
-use replica::internal::exit::USAGE;
+use protocol::proto::operations::request::Kind;
+use protocol::proto::operations::{Empty, Settings};
+use raftkv::{Configuration, credentials_of};
+use replica::errors::exit::USAGE;
 use std::time::Duration;
 
 /// The check must not take long while the other members are down.

@@ -4,7 +4,7 @@ use super::RunningNode;
 use super::report::Section;
 use anyhow::anyhow;
 use raftkv::Configuration;
-use raftkv::internal::listeners::{api_listeners, overlap};
+use raftkv::config::listeners::{api_listeners, overlap};
 use rustix::io::Errno;
 use std::fs;
 use std::io::{self, ErrorKind};

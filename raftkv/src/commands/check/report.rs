@@ -2,7 +2,7 @@
 
 use crate::commands::{Failure, with_causes};
 use anyhow::anyhow;
-use replica::internal::exit::ExitStatus;
+use replica::errors::exit::ExitStatus;
 use std::io::{self, Write};
 
 /// All findings, in the order of the checks.

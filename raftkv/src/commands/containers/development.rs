@@ -5,14 +5,14 @@ use crate::commands::node::NodeArguments;
 use crate::commands::start::run_node_with;
 use crate::commands::{Failure, quoted, tell};
 use anyhow::{Context, anyhow, bail, ensure};
-use pki::internal::atomic_file;
+use pki::atomic_file;
 use raftkv::Configuration;
 use raftkv::config::FILE_NAME;
-use raftkv::internal::listeners::{Plaintext, api_listeners};
-use raftkv::ports::{free_runs_of_three, is_free_run_of_three};
+use raftkv::config::listeners::{Plaintext, api_listeners};
+use raftkv::launch::ports::{free_runs_of_three, is_free_run_of_three};
 use raftkv::provision::{ClusterSettings, Founding, NodeSpec, random_cluster_id};
-use replica::internal::exit::USAGE;
-use replica::internal::marker::FIRST_START;
+use replica::disk::marker::FIRST_START;
+use replica::errors::exit::USAGE;
 use std::fs::{self, Permissions};
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::PermissionsExt;
@@ -38,7 +38,7 @@ pub(super) fn run(dir: Option<&Path>, port: Option<u16>) -> Result<(), Failure> 
         }
     };
     let node = NodeArguments { dir: Some(folder.join(NAME)), config: None, data_dir: None };
-    let is_new = !node.path().exists() || folder.join(transport::UNFINISHED).exists();
+    let is_new = !node.path().exists() || folder.join(pki::UNFINISHED).exists();
     let prepared = if is_new { create(folder, port) } else { check_existing(folder, &node.path(), port) };
     prepared.map_err(|error| Failure::new(USAGE, error))?;
     let config = node.load()?;

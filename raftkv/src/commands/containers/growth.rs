@@ -6,11 +6,11 @@
 //! mark both additions, so that nothing of the operator's is ever removed.
 
 use anyhow::Context;
-use pki::internal::{atomic_file, small_file};
+use pki::{atomic_file, small_file};
 use raft::NodeId;
 use raftkv::Node;
 use raftkv::config::Configuration;
-use replica::internal::peers::PeersNote;
+use replica::startup::peers::PeersNote;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use storage::wal::disk::RealDisk;

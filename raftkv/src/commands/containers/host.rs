@@ -6,17 +6,17 @@
 use crate::commands::node::NodeArguments;
 use crate::commands::{Failure, readdress, tell};
 use anyhow::Context;
+use pki::{Authority, Certificate, Holder, Validity};
 use raftkv::StartError;
-use raftkv::config::{Configuration, check_address, check_new_address};
-use raftkv::internal::{api_name, host_name};
-use replica::internal::moves::{Addresses, Move, MovesNote};
+use raftkv::config::{Configuration, api_name, host_name};
+use replica::cluster::address::{check_address, check_new_address};
+use replica::cluster::moves::{Addresses, Move, MovesNote};
 use std::fs;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 use storage::identity::DataDirectory;
 use storage::wal::disk::RealDisk;
-use transport::{Authority, Certificate, Holder, Validity};
 
 /// The file in the node's directory that lists the hosts that were chosen here, and not by the operator.
 const RECORD: &str = "DEFAULT_HOST";
@@ -51,7 +51,7 @@ pub(super) fn default_host() -> String {
 /// Records that these hosts were not chosen by the operator.
 pub(super) fn record(node: &Path, hosts: &[&str]) -> anyhow::Result<()> {
     let path = node.join(RECORD);
-    pki::internal::atomic_file::replace(&path, &(hosts.join("\n") + "\n"))
+    pki::atomic_file::replace(&path, &(hosts.join("\n") + "\n"))
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
@@ -112,5 +112,5 @@ fn rename_in_certificate(config: &Configuration, old: &str, new: &str) -> anyhow
     hosts.retain(|host| host != new && (host != old || host == "127.0.0.1"));
     hosts.insert(0, new.to_owned());
     let renamed = issuer.renew(&Holder::Https(hosts), &certificate, Validity::lasting(certificate.lifetime()))?;
-    Ok(pki::internal::atomic_file::replace(&api, &renamed)?)
+    Ok(pki::atomic_file::replace(&api, &renamed)?)
 }

@@ -7,10 +7,10 @@ use crate::commands::init::{EntranceArguments, warn_about_missing_api_names};
 use crate::commands::node::NodeArguments;
 use crate::commands::{Failure, tell};
 use anyhow::anyhow;
+use pki::ClusterId;
 use raftkv::provision::{ClusterSettings, NodeSpec};
-use replica::internal::exit::USAGE;
+use replica::errors::exit::USAGE;
 use std::path::Path;
-use transport::ClusterId;
 
 /// Checks the options against the files of `node`, which are below `dir`.
 pub(super) fn check_options(
@@ -41,9 +41,7 @@ pub(super) fn check_options(
     let given = entrance.founding(cluster, ClusterSettings::default());
     warn_about_missing_api_names(&given.api_names, &config);
     let environment = dir.join("admin/env");
-    if pki::internal::small_file::read_to_string(&environment)
-        .is_ok_and(|text| !text.contains(&given.endpoints.join(",")))
-    {
+    if pki::small_file::read_to_string(&environment).is_ok_and(|text| !text.contains(&given.endpoints.join(","))) {
         tell(&format!(
             "warning: --endpoints has no effect, because the cluster exists; edit {}",
             environment.display()

@@ -3,7 +3,7 @@
 use super::setting;
 use crate::commands::Failure;
 use anyhow::{Context, anyhow};
-use replica::internal::exit::USAGE;
+use replica::errors::exit::USAGE;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;

@@ -7,13 +7,12 @@ use crate::commands::node::NodeArguments;
 use crate::commands::start::run_node_with;
 use crate::commands::{Failure, quoted, tell};
 use anyhow::{Context, anyhow, bail};
-use raftkv::config::FILE_NAME;
-use raftkv::internal::{check_environment, host_name, is_named_after};
+use pki::ClusterId;
+use raftkv::config::{FILE_NAME, check_environment, host_name, is_named_after};
 use raftkv::provision::{ClusterSettings, NodeSpec};
-use replica::internal::exit::USAGE;
+use replica::errors::exit::USAGE;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use transport::ClusterId;
 
 #[derive(clap::Args)]
 #[command(after_help = "The options other than --dir apply only to the first run. The directory has the layout of
@@ -96,7 +95,7 @@ fn create_with_others(dir: &Path, arguments: &Arguments) -> anyhow::Result<()> {
 
 fn create_once(dir: &Path, Arguments { nodes, cluster, entrance, .. }: &Arguments) -> anyhow::Result<()> {
     fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
-    if !node_names(dir)?.is_empty() && !dir.join(transport::UNFINISHED).exists() {
+    if !node_names(dir)?.is_empty() && !dir.join(pki::UNFINISHED).exists() {
         return Ok(());
     }
     if dir.join(FILE_NAME).exists() {

@@ -12,12 +12,13 @@ use self::members::{
 };
 use super::{Failure, quoted};
 use anyhow::{Context, anyhow, bail};
-use client::internal::hang_up::HangUps;
+use client::hang_up::HangUps;
+use pki::UNFINISHED;
 use raftkv::config::{Configuration, MemberConfig};
-use raftkv::internal::launch::log_tail;
-use raftkv::ports::{free_runs_of_three, is_free_run_of_three};
+use raftkv::launch::log_tail;
+use raftkv::launch::ports::{free_runs_of_three, is_free_run_of_three};
 use raftkv::provision::{ClusterSettings, NodeSpec, provision, random_cluster_id};
-use replica::internal::exit::{UNSAFE, USAGE};
+use replica::errors::exit::{UNSAFE, USAGE};
 use std::fs;
 use std::io::Write;
 use std::os::unix::process::CommandExt;
@@ -26,7 +27,6 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 use storage::identity::{DataDirectory, DirectoryError};
 use tokio::signal::unix::{SignalKind, signal};
-use transport::UNFINISHED;
 
 /// How long the nodes may take to elect a leader.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -196,7 +196,7 @@ fn prepare(arguments: &Arguments, folder: &Path) -> Result<Vec<NodeDirectory>, F
 /// Sets `node.api_plaintext` in a configuration that was just provisioned.
 fn allow_plaintext(directory: &Path) -> anyhow::Result<()> {
     let path = directory.join(raftkv::config::FILE_NAME);
-    pki::internal::small_file::read_to_string(&path)
+    pki::small_file::read_to_string(&path)
         .and_then(|text| fs::write(&path, text.replacen("[node]\n", "[node]\napi_plaintext = true\n", 1)))
         .with_context(|| format!("cannot change {}", path.display()))
 }

@@ -4,7 +4,7 @@
 //! name, which another machine may not know, or may resolve to itself.
 
 use anyhow::{Context, anyhow};
-use raftkv::ports::free_runs_of_three;
+use raftkv::launch::ports::free_runs_of_three;
 use raftkv::provision::DEFAULT_CLIENT_PORT;
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 

@@ -6,10 +6,10 @@
 use super::JOINING;
 use crate::commands::{node, runtime};
 use anyhow::{Context, bail, ensure};
-use client::internal::invitation::Invitation;
+use client::admin::invitation::Invitation;
 use raftkv::Configuration;
 use raftkv::config::FILE_NAME;
-use replica::internal::marker::FIRST_START;
+use replica::disk::marker::FIRST_START;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;

@@ -10,20 +10,18 @@ use super::node::NodeArguments;
 use super::{Failure, runtime, start, tell};
 use addresses::MemberAddresses;
 use anyhow::{Context, anyhow};
-use client::internal::ConnectionCause;
-use client::internal::admin::messages::{EnrolReply, EnrolRequest};
-use client::internal::invitation::Invitation;
+use client::ConnectionCause;
+use client::admin::invitation::Invitation;
 use former_member::{FormerMember, check_no_data};
-use raftkv::config::FILE_NAME;
-use raftkv::internal::api_name;
+use pki::{NewDirectory, NewFolder, PrivateKey};
+use protocol::proto::admin::{EnrolReply, EnrolRequest};
+use raftkv::config::{FILE_NAME, api_name};
 use raftkv::provision::{NodeSpec, api_section};
-use replica::internal::exit::USAGE;
+use replica::errors::exit::USAGE;
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use transport::NewFolder;
-use transport::{NewDirectory, PrivateKey};
 
 /// Marks a directory whose files belong to an unfinished join.
 const JOINING: &str = "JOINING";
@@ -63,7 +61,7 @@ pub(crate) struct Arguments {
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let (dir, usage) = (&arguments.dir, |cause| Failure::new(USAGE, cause));
     let token = match arguments.token.as_str() {
-        "-" => pki::internal::small_file::read_text(std::io::stdin())
+        "-" => pki::small_file::read_text(std::io::stdin())
             .map_err(|cause| usage(anyhow!("cannot read the token from standard input: {cause}")))?,
         token => token.to_owned(),
     };
@@ -71,8 +69,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     if !invitation.is_for_node {
         return Err(usage(anyhow!("this token is for a user, not a node; run: raftkv-cli login TOKEN")));
     }
-    let has_joined = pki::internal::small_file::read_to_string(dir.join(FILE_NAME))
-        .is_ok_and(|text| text.contains(&comment(&invitation)));
+    let has_joined =
+        pki::small_file::read_to_string(dir.join(FILE_NAME)).is_ok_and(|text| text.contains(&comment(&invitation)));
     if !has_joined {
         enrol(arguments, &invitation)?;
     }
@@ -184,8 +182,7 @@ fn examine_directory(dir: &Path, was_begun: bool, invitation: &Invitation) -> an
 
 /// Reuses the key of an earlier attempt or generates a new key, and returns its public key.
 fn public_key(dir: &Path, name: &str, invitation: &Invitation) -> anyhow::Result<Vec<u8>> {
-    let earlier =
-        pki::internal::small_file::read_to_string(dir.join(name)).ok().and_then(|pem| PrivateKey::from_pem(&pem));
+    let earlier = pki::small_file::read_to_string(dir.join(name)).ok().and_then(|pem| PrivateKey::from_pem(&pem));
     let key = earlier.map_or_else(|| PrivateKey::generate(invitation.algorithm()), Ok)?;
     write(dir, name, key.pem())?;
     Ok(key.public().to_der())
@@ -194,7 +191,7 @@ fn public_key(dir: &Path, name: &str, invitation: &Invitation) -> anyhow::Result
 fn write(dir: &Path, name: &str, text: &str) -> anyhow::Result<()> {
     let path = dir.join(name);
     let write = || {
-        pki::internal::atomic_file::replace(&path, text)?;
+        pki::atomic_file::replace(&path, text)?;
         if dir == Path::new(PACKAGED) {
             // The service reads the files as a member of the directory's group.
             chown(&path, None, Some(dir.metadata()?.gid()))?;

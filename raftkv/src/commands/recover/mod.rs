@@ -12,17 +12,17 @@ use super::node::{NodeArguments, StoppedNode, become_owner, require_disk_space};
 use super::restore::new_start::NewStartArguments;
 use super::{Failure, tell};
 use anyhow::{Context, anyhow};
-use protocol::internal::formats::{date, unix_seconds};
+use protocol::formats::{date, unix_seconds};
 use raft::{LogPosition, LogRange, Membership, NodeId, RepairId, Restored};
 use raftkv::StartError;
 use raftkv::config::Configuration;
-use replica::internal::apply_worker::ApplyWorker;
-use replica::internal::data_loss::{DamageNote, RepairMarker};
-use replica::internal::directory::MemberDirectory;
-use replica::internal::driver::{ApplyEntries, ApplyJob};
-use replica::internal::exit::{UNSAFE, USAGE};
-use replica::internal::marker::{InstallIntent, Marker};
-use replica::internal::recovery::reconcile;
+use replica::cluster::directory::MemberDirectory;
+use replica::consensus::apply_worker::ApplyWorker;
+use replica::consensus::driver::{ApplyEntries, ApplyJob};
+use replica::disk::marker::{InstallIntent, Marker};
+use replica::errors::exit::{UNSAFE, USAGE};
+use replica::startup::data_loss::{DamageNote, RepairMarker};
+use replica::startup::recovery::reconcile;
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 use std::time::SystemTime;
@@ -123,7 +123,7 @@ fn report(config: &Configuration, survey: &Survey) -> String {
 
 fn confirm(name: &str) -> Result<(), Failure> {
     write!(io::stderr(), "This cannot be undone. To continue, type the name of this node ({name}): ")?;
-    let answer = pki::internal::small_file::read_line(io::stdin().lock())
+    let answer = pki::small_file::read_line(io::stdin().lock())
         .map_err(|cause| Failure::new(USAGE, anyhow!("cannot read the answer from standard input: {cause}")))?;
     if !io::stdin().is_terminal() {
         tell("");

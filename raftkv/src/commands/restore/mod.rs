@@ -13,17 +13,17 @@ use super::init::{BootstrapArguments, limit_history};
 use super::{Failure, runtime, tell};
 use anyhow::{Context, anyhow};
 use backup::Contents;
-use client::internal::formats::counted;
 use etcd::EtcdSource;
 use indicatif::{ProgressBar, ProgressFinish};
 use new_start::NewStartArguments;
 use old_ca::OldCa;
+use pki::NewDirectory;
+use protocol::formats::counted;
 use raft::{HardState, LogPosition, Membership, NodeId};
 use raftkv::StartError;
-use raftkv::config::ClusterConfig;
-use raftkv::internal::RecordedSettings;
+use raftkv::config::{ClusterConfig, RecordedSettings};
 use raftkv::provision::ClusterSettings;
-use replica::internal::exit::{UNSAFE, USAGE};
+use replica::errors::exit::{UNSAFE, USAGE};
 use source::{Selection, Source};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -33,7 +33,6 @@ use storage::state::{
     AuditSettings, RocksEngine, RocksOptions, StateError, StateMachine, StateStore, StoreError, Summary,
 };
 use storage::wal::{LogConfig, LogStore, LogWrite, Preparation, SegmentedLog};
-use transport::NewDirectory;
 
 /// The directory for the unpacked state. Its name is not a valid node name.
 const UNPACKED: &str = "state.tmp";
@@ -193,7 +192,7 @@ fn from_etcd(arguments: &Arguments) -> Result<(), Failure> {
 /// Cleans up after a restore that was killed. Returns whether it was the same restore, and is now complete.
 fn finish_interrupted(out: &Path, record: &str) -> Result<bool, Failure> {
     let is_same = NewDirectory::clean_up(out).with_context(|| format!("cannot use {}", out.display()))?
-        && pki::internal::small_file::read_to_string(out.join(RECORD)).is_ok_and(|found| found == record);
+        && pki::small_file::read_to_string(out.join(RECORD)).is_ok_and(|found| found == record);
     if is_same {
         tell(&format!(
             "The interrupted restore had already written all files. The restored cluster is now in {}.",
@@ -213,7 +212,7 @@ fn write_node(directory: &NewDirectory, name: &str, identity: &Identity, positio
 /// Moves the files of all nodes to `out`.
 fn finish(directory: NewDirectory, out: &Path, record: &str) -> anyhow::Result<()> {
     fs::remove_dir_all(directory.unfinished().join(UNPACKED))?;
-    let noted = pki::internal::atomic_file::replace(&directory.unfinished().join(RECORD), record);
+    let noted = pki::atomic_file::replace(&directory.unfinished().join(RECORD), record);
     noted.and_then(|()| directory.finish()).with_context(|| format!("cannot create {}", out.display()))
 }
 

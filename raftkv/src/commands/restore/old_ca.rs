@@ -7,20 +7,21 @@
 use crate::commands::{Failure, runtime};
 use anyhow::{Context, anyhow};
 use futures_util::future::join_all;
-use pki::internal::atomic_file::replace;
-use pki::internal::authority_directory::AuthorityDirectory;
-use protocol::internal::formats::{date, unix_seconds};
+use pki::atomic_file::replace;
+use pki::authority_directory::AuthorityDirectory;
+use pki::{Holder, LEAF_VALIDITY, NewDirectory, Validity};
+use protocol::formats::{date, unix_seconds};
 use raft::{Membership, NodeId};
 use raftkv::config::{Configuration, FILE_NAME};
 use raftkv::provision::{Founding, NodeSpec};
-use replica::internal::directory::MemberDirectory;
-use replica::internal::exit::{TLS, UNSAFE, USAGE};
+use replica::cluster::directory::MemberDirectory;
+use replica::errors::exit::{TLS, UNSAFE, USAGE};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 use storage::state::AuditSettings;
-use transport::{ClientConnection, CredentialPaths, Credentials, Holder, LEAF_VALIDITY, NewDirectory, Validity};
+use transport::{ClientConnection, CredentialPaths, Credentials};
 
 /// How long an old member may take to respond. Every restore after the loss of a machine waits
 /// this long.
@@ -78,10 +79,7 @@ impl OldCa {
         for file in fs::read_dir(self.authorities.path())? {
             let file = file?;
             if ["next.", "retired-"].iter().any(|prefix| file.file_name().to_string_lossy().starts_with(prefix)) {
-                replace(
-                    &staging.join("ca").join(file.file_name()),
-                    &pki::internal::small_file::read_to_string(file.path())?,
-                )?;
+                replace(&staging.join("ca").join(file.file_name()), &pki::small_file::read_to_string(file.path())?)?;
             }
         }
         let reissue = |folder: &Path, name: &str, holder: Holder, lifetime| {

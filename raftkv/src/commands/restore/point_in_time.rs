@@ -11,13 +11,12 @@ use crate::commands::{Failure, progress_bar, tell};
 use anyhow::{Context, anyhow};
 use backup::{Contents, ReadError, Reader};
 use indicatif::ProgressStyle;
-use protocol::internal::formats::{Zone, date, parse_moment, unix_milliseconds};
-use replica::internal::exit::{CORRUPTION, OTHER, UNSAFE, USAGE};
+use protocol::formats::{Zone, date, parse_moment, unix_milliseconds};
+use replica::errors::exit::{CORRUPTION, OTHER, UNSAFE, USAGE};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
-use storage::internal::{ReplayError, Stop};
-use storage::state::{RocksEngine, RocksOptions, StateError, StateMachine};
+use storage::state::{ReplayError, RocksEngine, RocksOptions, StateError, StateMachine, Stop};
 
 pub(super) const WITHOUT_CHANGES: &str =
     "Restoring only this full backup. To apply its changes too, name its directory or bucket, or add --at.";

@@ -6,7 +6,7 @@ use crate::commands::backup::names::Stored;
 use crate::commands::{Failure, progress_bar, tell};
 use anyhow::{Context, anyhow};
 use backup::{Contents, ReadError, Reader};
-use replica::internal::exit::{CORRUPTION, OTHER, USAGE};
+use replica::errors::exit::{CORRUPTION, OTHER, USAGE};
 use std::path::{Path, PathBuf};
 
 #[derive(Default, PartialEq, clap::Args)]

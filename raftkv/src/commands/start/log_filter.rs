@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn the_manual_s_name_of_the_driver_selects_its_module() {
         let filter = parse("info,raftkv::driver=debug").unwrap().to_string();
-        let driver = std::any::type_name::<replica::internal::driver::DriverConfig>();
+        let driver = std::any::type_name::<replica::consensus::driver::DriverConfig>();
         let (module, _) = filter.split(',').find_map(|directive| directive.split_once('=')).unwrap();
         assert!(driver.starts_with(module), "{filter} does not select {driver}");
     }

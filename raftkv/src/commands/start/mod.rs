@@ -11,12 +11,13 @@ use super::Failure;
 use super::node::NodeArguments;
 use super::start::watchdog::Watchdog;
 use anyhow::{Context, anyhow, bail};
-use client::internal::hang_up::HangUps;
+use client::hang_up::HangUps;
+use pki::CredentialsError;
 use raftkv::config::{Configuration, LogFormat};
-use raftkv::internal::log_output::{self, LogOutput};
+use raftkv::log_output::{self, LogOutput};
 use raftkv::{Bootstrap, NoObserver, Node, NodeFailure, StartError, StartFailure};
-use replica::internal::exit::{OTHER, USAGE};
-use replica::internal::marker::FIRST_START;
+use replica::disk::marker::FIRST_START;
+use replica::errors::exit::{OTHER, USAGE};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit};
 use sd_notify::NotifyState;
 use std::ffi::OsString;
@@ -31,7 +32,6 @@ use tokio::time::MissedTickBehavior;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{fmt, reload};
-use transport::CredentialsError;
 
 /// How often a clock that is behind is checked.
 const CLOCK_INTERVAL: Duration = Duration::from_millis(500);
@@ -125,7 +125,7 @@ fn launch(
         allocator::release_at_once();
     }
     start_logging(&config)?;
-    for warning in raftkv::internal::check_environment()? {
+    for warning in raftkv::config::check_environment()? {
         tracing::warn!("{warning}");
     }
     abort_on_panic();

@@ -6,8 +6,8 @@
 
 pub(crate) mod ballast;
 
-use replica::internal::marker::Marker;
-use replica::internal::reserve::Space;
+use replica::disk::marker::Marker;
+use replica::disk::reserve::Space;
 use std::collections::HashSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;

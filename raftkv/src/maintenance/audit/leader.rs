@@ -1,15 +1,15 @@
 //! The leader's audit task, which decides when each step runs.
 
 use super::Auditor;
+use protocol::proto::client::Member;
 use raft::NodeId;
-use replica::internal::Maintainer;
-use replica::internal::audit::{self, WAIT_TIMEOUT, checkpoint, settings};
-use replica::internal::requests::ReadLevel;
+use replica::maintenance::Maintainer;
+use replica::maintenance::audit::{self, WAIT_TIMEOUT, checkpoint, settings};
+use replica::serving::requests::ReadLevel;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
-use transport::proto::client::Member;
 
 /// Receipts that are requested within this time share a checkpoint.
 const CHECKPOINT_PAUSE: Duration = Duration::from_millis(50);

@@ -14,7 +14,7 @@ pub(super) use requests::answer;
 use crate::node::audit::Audit;
 use crate::service::executor::Executor;
 use raft::LogIndex;
-use replica::internal::audit::{self, OwnKey};
+use replica::maintenance::audit::{self, OwnKey};
 use std::sync::Arc;
 
 /// Signs checkpoints together with the other members, and handles audit requests.

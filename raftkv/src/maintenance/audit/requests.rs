@@ -10,15 +10,16 @@ use bytes::Bytes;
 use proof::tree::Subtrees;
 use proof::{Checkpoint, SignedVote};
 use prost::Message;
-use replica::internal::Maintainer;
-use replica::internal::access::Requester;
-use replica::internal::audit::{self, WAIT_TIMEOUT, is_sealed, read, read_log, settings, unsealed};
-use replica::internal::gate::Refusal;
-use replica::internal::requests::ReadLevel;
+use protocol::proto::admin as wire;
+use protocol::proto::admin::audit_request::Kind;
+use protocol::proto::client::ErrorCode;
+use replica::maintenance::Maintainer;
+use replica::maintenance::audit::{self, WAIT_TIMEOUT, is_sealed, read, read_log, settings, unsealed};
+use replica::serving::access::Requester;
+use replica::serving::refusal::Refusal;
+use replica::serving::requests::ReadLevel;
 use std::sync::Arc;
 use tokio::time::timeout;
-use transport::proto::admin::{self as wire, audit_request::Kind};
-use transport::proto::client::ErrorCode;
 
 /// The maximum number of key sets in one reply.
 const KEY_SETS_MAX: usize = 64;

@@ -5,7 +5,7 @@ use super::{Diagnostics, GrpcSeries};
 use crate::node::status::NodeStatus;
 use prometheus_client::registry::Registry;
 use raft::Role;
-use replica::internal::driver::DriverStatus;
+use replica::consensus::driver::DriverStatus;
 use rustix::process::{Resource, getrlimit};
 
 pub(super) fn collect(

@@ -3,7 +3,6 @@
 mod etcd_metrics;
 mod metrics;
 
-use crate::config::check_address;
 use crate::metrics::Metrics;
 use crate::node::certificates::Certificates;
 use crate::service::gate::Ticket;
@@ -12,12 +11,12 @@ use crate::service::local_node::LocalNode;
 use axum::http::HeaderMap;
 use futures_util::future::join_all;
 use prometheus_client::registry::Registry;
-use protocol::internal::operations::{Diagnosis, Link};
+use protocol::proto::operations::{Diagnosis, Link};
+use replica::cluster::address::check_address;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
-use transport::PeerLinks;
-use transport::internal::check_link;
+use transport::{PeerLinks, check_link};
 
 pub(crate) use metrics::{MetricsPage, metrics_page};
 

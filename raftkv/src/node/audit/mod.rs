@@ -3,9 +3,9 @@
 
 mod votes;
 
-use pki::internal::atomic_file::AtomicFile;
+use pki::atomic_file::AtomicFile;
 use proof::SEED_BYTES;
-use replica::internal::audit::{KEY_FILE, OwnKey};
+use replica::maintenance::audit::{KEY_FILE, OwnKey};
 use std::io::{self, Write};
 use std::sync::Arc;
 use storage::wal::disk::Disk;

@@ -6,7 +6,7 @@
 
 use crate::node::blocking::blocking;
 use proof::SignedVote;
-use replica::internal::marker::Marker;
+use replica::disk::marker::Marker;
 use std::sync::Arc;
 use storage::wal::disk::Disk;
 use tokio::sync::watch;

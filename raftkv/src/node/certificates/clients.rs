@@ -4,20 +4,20 @@
 use crate::node::access_log::AccessLog;
 use futures_util::future::{BoxFuture, Either, pending, select};
 use parking_lot::Mutex;
-use pki::internal::revocation::{ASK_FOR_CERTIFICATE, ClientCertificate};
-use pki::internal::revocation_list::Chain;
-use protocol::internal::Source;
-use protocol::internal::formats::unix_seconds;
-use protocol::internal::operations as wire;
-use replica::internal::shared_state::SharedState;
+use pki::revocation::{ASK_FOR_CERTIFICATE, ClientCertificate};
+use pki::revocation_list::Chain;
+use protocol::formats::unix_seconds;
+use protocol::proto::operations as wire;
+use protocol::sharing::Source;
+use replica::consensus::shared_state::SharedState;
 use rustls::pki_types::CertificateDer;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::SystemTime;
-use storage::internal::Restrictions;
+use storage::state::Restrictions;
 use tokio::sync::watch;
-use transport::internal::Revocations;
+use transport::Revocations;
 
 /// The number of certificates that a node remembers.
 const SEEN_MAX: usize = 4096;
@@ -90,7 +90,7 @@ impl ClientCertificates {
         source: &Source,
     ) -> BoxFuture<'static, String> {
         // A client with a certificate from etcd's CA must stay refused wherever etcd has refused it.
-        let is_foreign = || presented.first().is_some_and(|own| transport::Identity::from_certificate(own).is_err());
+        let is_foreign = || presented.first().is_some_and(|own| pki::Identity::from_certificate(own).is_err());
         let chain = self.lists.chain(presented).map(|chain| if is_foreign() { chain.as_in_etcd() } else { chain });
         let listed = self.lists.until_listed(chain.clone());
         // Only a list can revoke the certificate of a node.

@@ -7,13 +7,14 @@
 //! Files that were replaced externally take precedence over the journal.
 
 use crate::config::Configuration;
-use pki::internal::atomic_file::replace;
+use pki::CredentialsError;
+use pki::atomic_file::replace;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use transport::{CredentialPaths, CredentialsError};
+use transport::CredentialPaths;
 use xxhash_rust::xxh3::xxh3_64;
 
 const JOURNAL: &str = "certificates.json";
@@ -126,7 +127,7 @@ impl CertificateFiles {
 }
 
 fn hash_of(path: &Path) -> u64 {
-    xxh3_64(&pki::internal::small_file::read(path).unwrap_or_default())
+    xxh3_64(&pki::small_file::read(path).unwrap_or_default())
 }
 
 fn read(path: &Path) -> Result<String, CredentialsError> {
@@ -134,7 +135,7 @@ fn read(path: &Path) -> Result<String, CredentialsError> {
 }
 
 pub(super) fn read_bytes(path: &Path) -> Result<Vec<u8>, CredentialsError> {
-    match pki::internal::small_file::read(path) {
+    match pki::small_file::read(path) {
         Ok(bytes) => Ok(bytes),
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => Err(CredentialsError::Missing { path: path.into() }),
         Err(cause) => Err(CredentialsError::Unreadable { path: path.into(), cause }),

@@ -1,19 +1,18 @@
 //! A validated set of certificates, and the time at which each certificate needs attention.
 
 use super::files::{CertificateFiles, Part, Texts};
-use pki::internal::revocation_list::Chain;
-use pki::internal::{WARNING_PERIOD, without_bom};
-use protocol::internal::formats::unix_seconds;
-use replica::internal::error::StartError;
+use pki::revocation_list::Chain;
+use pki::{Authority, Certificate, CredentialsError, Holder, LEAF_VALIDITY, WARNING_PERIOD, without_bom};
+use protocol::formats::unix_seconds;
+use protocol::proto::admin as wire;
+use replica::errors::error::StartError;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
-use transport::internal::{Revocations, https_config_of};
-use transport::proto::admin as wire;
-use transport::{Authority, Certificate, Credentials, CredentialsError, Holder, HttpsOptions, LEAF_VALIDITY};
+use transport::{Credentials, HttpsOptions, Revocations, https_config_of};
 
 /// The validated certificates and keys that a node uses, and the TLS configuration built from them.
 pub(crate) struct InUse {
@@ -159,7 +158,7 @@ impl InUse {
     }
 
     /// The algorithm for this node's next keys.
-    pub(crate) fn algorithm(&self) -> transport::Algorithm {
+    pub(crate) fn algorithm(&self) -> pki::Algorithm {
         self.node.as_ref().and_then(|node| node.key().kind()).unwrap_or_default()
     }
 

@@ -16,18 +16,19 @@ use crate::config::Configuration;
 use anyhow::{Context, ensure};
 use files::CertificateFiles;
 use parking_lot::Mutex;
-use pki::internal::revocation_list::Sha256Digest;
+use pki::revocation_list::Sha256Digest;
+use pki::{Algorithm, PkiError, PrivateKey};
 use prost::Message;
-use protocol::internal::formats::unix_seconds;
-use replica::internal::error::StartError;
+use protocol::formats::unix_seconds;
+use protocol::proto::admin as wire;
+use replica::errors::error::StartError;
 use revocation_file::RevocationFile;
 use rustls::ServerConfig;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 use tokio::sync::watch;
-use transport::proto::admin as wire;
-use transport::{Algorithm, Credentials, HttpsOptions, PkiError, PrivateKey};
+use transport::{Credentials, HttpsOptions};
 
 /// The credentials that the node with this configuration would start with.
 ///
@@ -213,7 +214,7 @@ impl Certificates {
             port.send_replace(config);
         }
         tracing::info!(
-            expires = protocol::internal::formats::date(self.credentials.expires_unix_seconds()),
+            expires = protocol::formats::date(self.credentials.expires_unix_seconds()),
             authorities = self.credentials.authorities().len(),
             issuer = checked.issuer().is_some(),
             "new certificates are in use"

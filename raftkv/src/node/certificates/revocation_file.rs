@@ -5,12 +5,12 @@
 
 use super::files::read_bytes;
 use parking_lot::Mutex;
-use pki::internal::revocation_list::{RevocationLists, Sha256Digest};
+use pki::CredentialsError;
+use pki::revocation_list::{RevocationLists, Sha256Digest};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::watch;
-use transport::CredentialsError;
-use transport::internal::Revocations;
+use transport::Revocations;
 use xxhash_rust::xxh3::xxh3_128;
 
 pub(super) struct RevocationFile {

@@ -4,10 +4,10 @@
 use crate::config::Configuration;
 use parking_lot::Mutex;
 use raft::{LogIndex, NodeId};
-use replica::internal::data_loss::{DamageNote, Loss};
-use replica::internal::failure::NodeFailure;
-use replica::internal::marker::Marker;
-use replica::internal::peers::PeersNote;
+use replica::disk::marker::Marker;
+use replica::errors::failure::NodeFailure;
+use replica::startup::data_loss::{DamageNote, Loss};
+use replica::startup::peers::PeersNote;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;

@@ -1,7 +1,7 @@
 //! Moves a damaged log or state aside. Nothing is deleted.
 
-use replica::internal::data_loss::Loss;
-use replica::internal::error::StartError;
+use replica::errors::error::StartError;
+use replica::startup::data_loss::Loss;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};

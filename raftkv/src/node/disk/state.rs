@@ -1,14 +1,14 @@
 //! The apply thread's state machine, together with the readers' view of it.
 //!
 //! A snapshot is installed in two steps: first the state is replaced, and then the log is made to
-//! start after the snapshot. `replica::internal::marker` records that an installation is in progress.
+//! start after the snapshot. `replica::disk::marker` records that an installation is in progress.
 
 use parking_lot::Mutex;
 use raft::LogPosition;
-use replica::internal::driver::StateFacts;
-use replica::internal::failure::InstallError;
-use replica::internal::marker::InstallIntent;
-use replica::internal::shared_state::SharedState;
+use replica::consensus::driver::StateFacts;
+use replica::consensus::shared_state::SharedState;
+use replica::disk::marker::InstallIntent;
+use replica::errors::failure::InstallError;
 use std::sync::Arc;
 use storage::state::{StateMachine, StateStore};
 

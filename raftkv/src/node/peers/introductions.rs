@@ -1,20 +1,21 @@
-//! Connects the handshake of the peer links to the rules in [`replica::internal::incarnation`].
+//! Connects the handshake of the peer links to the rules in [`replica::startup::incarnation`].
 
 use crate::node::blocking::blocking;
 use crate::node::failure::FailureReporter;
 use crate::node::inbox::Inbox;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use protocol::internal::operations::Settings;
-use protocol::internal::settings::SettingValues;
+use protocol::Verdict;
+use protocol::proto::operations::Settings;
+use protocol::settings::SettingValues;
 use raft::{Changed, NodeId, Term};
-use replica::internal::driver::Input;
-use replica::internal::failure::NodeFailure;
-use replica::internal::incarnation::{Confirmations, Incarnations};
+use replica::consensus::driver::Input;
+use replica::errors::failure::NodeFailure;
+use replica::startup::incarnation::{Confirmations, Incarnations};
 use std::io;
 use std::sync::Arc;
 use tokio::sync::watch;
-use transport::{Introductions, Verdict};
+use transport::Introductions;
 
 /// What a node knows of its own data directory and of its peers' directories.
 #[derive(Clone)]

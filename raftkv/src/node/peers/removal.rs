@@ -2,12 +2,12 @@
 //! (`replica/src/cluster/removal.rs`).
 
 use crate::node::blocking::blocking;
-use replica::internal::members::{Members, Standing};
-use replica::internal::removal::{self, PEER_RESPONSE_TIMEOUT, RefusalNote};
+use protocol::Reception;
+use replica::cluster::members::{Members, Standing};
+use replica::cluster::removal::{self, PEER_RESPONSE_TIMEOUT, RefusalNote};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 use tokio::sync::watch;
-use transport::Reception;
 
 /// Determines from the log and from the peers' responses whether this node has been removed.
 pub(crate) struct Removal {

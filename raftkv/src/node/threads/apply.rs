@@ -1,6 +1,6 @@
 //! The worker that writes to the state machine.
 //!
-//! `replica::internal::apply_worker` does the work, and this worker then notifies the driver. It also
+//! `replica::consensus::apply_worker` does the work, and this worker then notifies the driver. It also
 //! installs snapshots, so an installation never happens in the middle of a job.
 
 use crate::metrics::Metrics;
@@ -13,13 +13,13 @@ use crate::node::threads::watches::WatchNotifier;
 use crate::node::threads::worker::Worker;
 use flume::Receiver;
 use raft::{Entry, LogIndex, LogPosition};
-use replica::internal::apply_worker::ApplyWorker;
-use replica::internal::driver::{ApplyJob, Input, StateFacts};
-use replica::internal::failure::NodeFailure;
-use replica::internal::log_worker;
-use replica::internal::members::Members;
-use replica::internal::peers::PeersNote;
-use replica::internal::shared_state::{Published, SharedState};
+use replica::cluster::members::Members;
+use replica::consensus::apply_worker::ApplyWorker;
+use replica::consensus::driver::{ApplyJob, Input, StateFacts};
+use replica::consensus::log_worker;
+use replica::consensus::shared_state::{Published, SharedState};
+use replica::errors::failure::NodeFailure;
+use replica::startup::peers::PeersNote;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -5,7 +5,7 @@ use crate::clock::Clock;
 use crate::node::failure::FailureReporter;
 use crate::node::host::ThreadHost;
 use crate::node::inbox::Inbox;
-use replica::internal::driver::Driver;
+use replica::consensus::driver::Driver;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;

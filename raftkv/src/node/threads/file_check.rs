@@ -7,8 +7,8 @@ use crate::metrics::Metrics;
 use crate::metrics::findings::Findings;
 use crate::node::disk::own_files::IDENTITY;
 use flume::Receiver;
-use pki::internal::revocation_list::RevocationLists;
-use replica::internal::shared_state::SharedState;
+use pki::revocation_list::RevocationLists;
+use replica::consensus::shared_state::SharedState;
 use rustix::io::Errno;
 use std::cell::Cell;
 use std::convert::Infallible;
@@ -127,7 +127,7 @@ impl FileCheck {
 }
 
 fn describe_fault(file: &Path, is_intact: impl Fn(&[u8]) -> bool) -> Option<String> {
-    match pki::internal::small_file::read(file) {
+    match pki::small_file::read(file) {
         Ok(contents) => (!is_intact(&contents)).then(|| format!("{} is incomplete or damaged", file.display())),
         Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) => None,
         Err(error) => Some(format!("{}: {error}", file.display())),

@@ -13,14 +13,13 @@ use crate::node::disk::own_files::OpenedState;
 use crate::node::inbox::Inbox;
 use crate::node::threads::worker::Worker;
 use raft::{Entry, InstallSnapshot, LogPosition};
-use replica::internal::driver::{Input, PersistJob};
-use replica::internal::failure::NodeFailure;
-use replica::internal::log_worker::LogWorker;
+use replica::consensus::driver::{Input, PersistJob};
+use replica::consensus::log_worker::LogWorker;
+use replica::errors::failure::NodeFailure;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use storage::internal::PurgeStep;
-use storage::wal::{LogError, LogStore};
+use storage::wal::{LogError, LogStore, PurgeStep};
 
 /// A write stops gathering further jobs once its entries reach this size.
 const GATHER_BYTES_MAX: usize = 4 << 20;

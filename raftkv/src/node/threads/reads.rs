@@ -6,11 +6,11 @@
 use crate::node::failure::FailureReporter;
 use flume::{Receiver, Sender, bounded, unbounded};
 use parking_lot::Mutex;
-use replica::internal::driver::ReadWaiter;
+use replica::consensus::driver::ReadWaiter;
 use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
-use storage::internal::DiskReads;
+use storage::state::DiskReads;
 
 /// One slow read must not block the others, even on a small machine.
 const THREADS_MIN: u32 = 3;

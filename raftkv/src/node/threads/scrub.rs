@@ -6,13 +6,13 @@ use crate::metrics::Metrics;
 use crate::metrics::findings::Findings;
 use crate::node::inbox::Inbox;
 use flume::Receiver;
-use replica::internal::driver::Input;
-use replica::internal::shared_state::SharedState;
+use replica::consensus::driver::Input;
+use replica::consensus::shared_state::SharedState;
 use std::convert::Infallible;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use storage::internal::ScrubPosition;
+use storage::state::ScrubPosition;
 use storage::wal::LogReader;
 
 /// A node has enough to do just after its start.

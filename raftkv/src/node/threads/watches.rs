@@ -21,8 +21,8 @@
 use crate::node::failure::FailureReporter;
 use crate::node::watch_event::SharedEvent;
 use flume::{Receiver, Sender};
-use replica::internal::shared_state::SharedState;
-use replica::internal::watch::{self, WatchSizes};
+use replica::consensus::shared_state::SharedState;
+use replica::serving::watch::{self, WatchSizes};
 use std::cell::Cell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -95,7 +95,7 @@ impl WatchNotifier {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use replica::internal::watch::{WatchFilter, WatchedRange};
+    use replica::serving::watch::{WatchFilter, WatchedRange};
     use storage::state::{Bootstrap, RocksEngine, RocksOptions, StateMachine};
 
     #[test]

@@ -2,7 +2,7 @@
 
 use crate::node::failure::FailureReporter;
 use parking_lot::{Condvar, Mutex};
-use replica::internal::failure::NodeFailure;
+use replica::errors::failure::NodeFailure;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;

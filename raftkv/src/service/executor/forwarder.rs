@@ -1,20 +1,22 @@
-//! The connections and timers that [`replica::internal::gate::forwarding`] uses to execute one request.
+//! The connections and timers that [`replica::gate::forwarding`] uses to execute one request.
 
 use super::sessions::Numbered;
 use super::{CONNECT_TIMEOUT, Executor, Outcome, PendingResponse};
 use crate::service::host::ServerHost;
+use protocol::proto::client as wire;
+use protocol::{CallError, Request, Response};
 use raft::NodeId;
-use replica::internal::access::Requester;
-use replica::internal::gate::forwarding::{Forwarder, outcome_unknown};
-use replica::internal::gate::{CALL_TIMEOUT, RETRY_INTERVAL, Refusal, Ticket};
-use replica::internal::requests::removed;
+use replica::gate::forwarding::{Forwarder, outcome_unknown};
+use replica::gate::{CALL_TIMEOUT, RETRY_INTERVAL, Ticket};
+use replica::serving::access::Requester;
+use replica::serving::refusal::Refusal;
+use replica::serving::requests::removed;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
-use storage::internal::KeyRange;
+use storage::payload::KeyRange;
 use tokio::time::{Instant, sleep, sleep_until};
-use transport::proto::client as wire;
-use transport::{CallError, ClientConnection, Request, Response};
+use transport::ClientConnection;
 use wire::ErrorCode;
 
 /// The additional time for a delete of millions of keys, and for the requests that wait for it.

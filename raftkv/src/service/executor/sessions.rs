@@ -7,18 +7,18 @@
 
 use super::forwarder::{LeaderLink, OneCall};
 use parking_lot::Mutex;
-use protocol::internal::session::{Number, Sessions, Standing, WINDOW};
-use replica::internal::access::Requester;
-use replica::internal::gate::forwarding::Forwarder;
+use protocol::proto::client as wire;
+use protocol::session::{Number, Sessions, Standing, WINDOW};
+use protocol::{Request, Response};
+use replica::gate::forwarding::Forwarder;
+use replica::serving::access::Requester;
 use std::collections::HashMap;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
-use storage::state::FORMAT_WITH_TRANSACTIONS;
+use storage::format::FORMAT_WITH_TRANSACTIONS;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use transport::proto::client as wire;
-use transport::{Request, Response};
 use wire::ErrorCode;
 
 /// Far longer than any write waits, and short enough that idle users hold no session.

@@ -6,9 +6,8 @@
 use super::streaming::StartedResponse;
 use super::{Refusal, Ticket};
 use bytes::Bytes;
-use protocol::internal::operations::{Folder, Folders, FoldersRequest};
-use protocol::internal::successor;
-use protocol::kv::{Range, Scan};
+use protocol::kv::{Range, Scan, successor};
+use protocol::proto::operations::{Folder, Folders, FoldersRequest};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 

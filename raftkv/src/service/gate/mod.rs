@@ -1,6 +1,6 @@
 //! All that an API can see of its node (`docs/decisions/0038-gate.md`).
 //!
-//! [`replica::internal::gate`] makes the decisions. Without a [`Ticket`], an API can only identify its
+//! [`replica::gate`] makes the decisions. Without a [`Ticket`], an API can only identify its
 //! callers, reserve memory, and learn whether the node has a leader or is shutting down.
 
 mod folders;
@@ -9,7 +9,8 @@ pub(crate) mod streaming;
 mod ticket;
 mod watches;
 
-pub(crate) use replica::internal::gate::{Api, CALL_TIMEOUT, Caller, Intent, Operation, Principal, Refusal};
+pub(crate) use replica::gate::{Api, CALL_TIMEOUT, Caller, Intent, Operation, Principal};
+pub(crate) use replica::serving::refusal::Refusal;
 pub(crate) use scans::ScanSink;
 pub(crate) use ticket::Ticket;
 
@@ -18,12 +19,12 @@ use super::executor::Executor;
 use super::host::ServerHost;
 use futures_util::future::{BoxFuture, FutureExt, Shared};
 use parking_lot::Mutex;
-use protocol::internal::Source;
-use protocol::internal::operations::{Empty, Report, request::Kind};
-use protocol::internal::sharing::{Account, Ledger};
+use protocol::proto::operations::request::Kind;
+use protocol::proto::operations::{Empty, Report};
+use protocol::sharing::{Account, Ledger, Source};
 use raft::Changed;
-use replica::internal::gate::{self, ELECTION_TIMEOUTS};
-use replica::internal::requests::{Refused, RequestLimits};
+use replica::gate::{self, ELECTION_TIMEOUTS};
+use replica::serving::requests::{Refused, RequestLimits};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -67,7 +68,7 @@ impl Gate {
     }
 
     /// Reads the wall clock of another member, in milliseconds since 1970.
-    pub(crate) fn clock_of(&self, member: transport::proto::client::Member) -> ClockReading {
+    pub(crate) fn clock_of(&self, member: protocol::proto::client::Member) -> ClockReading {
         let mut clocks = self.clocks.lock();
         clocks.retain(|_, (asked_at, _)| asked_at.elapsed() < CLOCK_AGE_MAX);
         let entry = clocks.entry(member.id);

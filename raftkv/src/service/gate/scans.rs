@@ -15,16 +15,16 @@ use super::{Intent, Refusal, Ticket};
 use crate::service::executor::Executor;
 use crate::service::long_reads::{FIRST_TIME_MAX, budget_of, quick_budget, short_of_memory};
 use prost::Message;
-use protocol::internal::sharing::{Account, Resource};
-use replica::internal::requests::{QueryError, ReadLevel, ScanReplies, check_asked, is_sorted};
-use replica::internal::service::{SMALL_RESPONSE_BYTES_MAX, read_failed};
+use protocol::proto::client as wire;
+use protocol::sharing::{Account, Resource};
+use replica::serving::requests::{QueryError, ReadLevel, ScanReplies, check_asked, is_sorted};
+use replica::serving::service::{SMALL_RESPONSE_BYTES_MAX, read_failed};
 use std::fmt::Display;
 use std::time::Duration;
 use storage::state::ReadError;
 use tokio::sync::oneshot;
 use tokio::task::{JoinError, JoinHandle, spawn_blocking};
 use tokio::time::timeout;
-use transport::proto::client as wire;
 use wire::ErrorCode;
 
 /// Receives the replies to one scan.

@@ -2,10 +2,11 @@
 //! ready for more.
 
 use super::ScanSink;
-use replica::internal::gate::{CALL_TIMEOUT, RETRY_INTERVAL, Refusal};
+use protocol::proto::client as wire;
+use replica::gate::{CALL_TIMEOUT, RETRY_INTERVAL};
+use replica::serving::refusal::Refusal;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use transport::proto::client as wire;
 
 /// One part of a response, or the error that ends the response.
 pub(crate) type Part<T> = Result<T, Refusal>;

@@ -7,24 +7,27 @@ use crate::service::executor::{Executor, Outcome};
 use crate::service::host::ServerHost;
 use crate::service::listeners::Listeners;
 use prost::Message;
-use protocol::internal::control::{self, request::Kind as Control};
-use protocol::internal::formats::printable;
-use protocol::internal::operations::{Empty, Load, Settings, Times, TimesRequest, request::Kind};
-use protocol::internal::sharing::{Account, Resource};
+use protocol::Request;
+use protocol::formats::printable;
+use protocol::proto::client::{ErrorCode, Member, StatusReply};
+use protocol::proto::control;
+use protocol::proto::control::request::Kind as Control;
+use protocol::proto::operations::request::Kind;
+use protocol::proto::operations::{Empty, Load, Settings, Times, TimesRequest};
+use protocol::sharing::{Account, Resource};
 use raft::LogIndex;
-use replica::internal::access::Permissions;
-use replica::internal::driver::DriverStatus;
-use replica::internal::gate::{self, RETRY_INTERVAL, Record};
-use replica::internal::members::Members;
-use replica::internal::requests::ReadLevel;
-use replica::internal::shared_state::SharedState;
+use replica::cluster::members::Members;
+use replica::consensus::driver::DriverStatus;
+use replica::consensus::shared_state::SharedState;
+use replica::gate::{self, RETRY_INTERVAL, Record};
+use replica::serving::access::Permissions;
+use replica::serving::requests::ReadLevel;
 use std::sync::Arc;
 use std::time::Duration;
 use storage::wal::LogReader;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use transport::proto::client::{ErrorCode, Member, StatusReply};
-use transport::{AdminError, Request};
+use transport::AdminError;
 
 /// Anybody can send a name with a login, so the access log shortens it.
 const LOGGED_NAME_MAX: usize = 128;
@@ -100,7 +103,7 @@ impl Ticket {
 
     async fn attempt_control(&self, request: &Control) -> Result<control::Reply, Refusal> {
         let Some(leader) = self.executor.other_leader() else {
-            return replica::internal::control::execute(&self.executor.service, request).await;
+            return replica::serving::control::execute(&self.executor.service, request).await;
         };
         let user = Some(Permissions::of(self.admitted.requester()).user().unwrap_or_default().to_owned());
         match self.executor.ask(&leader, &control::Request { kind: Some(request.clone()), user }).await {
@@ -113,7 +116,7 @@ impl Ticket {
     /// Finds the revision at a time, and the times of revisions.
     pub(crate) async fn times(&self, request: TimesRequest) -> Result<Times, Refusal> {
         let _part = self.admitted.part(Intent::Route(Operation::Times)).await?;
-        replica::internal::history::times(&self.executor.service, request).await
+        replica::serving::history::times(&self.executor.service, request).await
     }
 
     /// Exchanges a password for a token.

@@ -2,8 +2,8 @@
 
 use super::Ticket;
 use crate::node::watch_event::SharedEvent;
-use replica::internal::watch::WatchSink;
-use transport::proto::client as wire;
+use protocol::proto::client as wire;
+use replica::serving::watch::WatchSink;
 
 impl Ticket {
     /// Serves the watch for which this ticket was issued. The caller must keep polling the future even while the

@@ -3,7 +3,8 @@
 //! Each node keeps the history of the whole cluster, because it is needed most when a node has failed.
 
 use crate::metrics::Histogram;
-use protocol::internal::health::{Kind, Level, Observation, Problem, Verdict};
+use protocol::health::{Kind, Level, Problem, Verdict};
+use protocol::proto::operations::Observation;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, VecDeque};
@@ -152,8 +153,8 @@ fn growth(before: &[u64], now: &[u64]) -> Option<Vec<u64>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use protocol::internal::operations::Report;
-    use transport::proto::client::{Member, StatusReply};
+    use protocol::proto::client::{Member, StatusReply};
+    use protocol::proto::operations::Report;
 
     fn record(history: &mut History, second: u64, writes: u64, disk_wait_ms: u64) {
         let all = [Observation {
@@ -168,7 +169,7 @@ mod tests {
             report: Some(Report { write_buckets: vec![0, writes], disk_wait_ms, ..Report::default() }),
             ..Observation::default()
         }];
-        history.record(protocol::internal::health::assess(&all, second), &all, second * 1000);
+        history.record(protocol::health::assess(&all, second), &all, second * 1000);
     }
 
     #[test]

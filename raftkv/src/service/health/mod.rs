@@ -1,6 +1,6 @@
 //! What this node knows about its own health and the cluster's (`docs/decisions/0023-health.md`).
 //!
-//! `maintenance::health` collects the observations, and [`protocol::internal::health`] assesses them.
+//! `maintenance::health` collects the observations, and [`protocol::health`] assesses them.
 
 mod history;
 mod report;
@@ -11,11 +11,11 @@ use crate::clock::wall_clock_ms;
 use crate::metrics::Metrics;
 use crate::service::local_node::LocalNode;
 use parking_lot::Mutex;
-use protocol::internal::health::{Kind, Level};
-use protocol::internal::operations::{BackupTrouble, LinkInUse};
+use protocol::health::{Kind, Level};
+use protocol::proto::operations::{BackupTrouble, LinkInUse};
 use raft::NodeId;
-use replica::internal::driver::{Readiness, Symptoms};
-use replica::internal::marker::Marker;
+use replica::consensus::driver::{Readiness, Symptoms};
+use replica::disk::marker::Marker;
 use report::Commits;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -3,13 +3,13 @@
 use super::Health;
 use crate::clock::wall_clock_ms;
 use crate::service::sharing::usage::LimitUse;
-use protocol::internal::operations::{HistoryLimit, HistoryReach, Peer, Report};
+use protocol::proto::operations::{HistoryLimit, HistoryReach, Peer, Report};
 use raft::{LogIndex, NodeId, PeerProgress, Replication, Role, Term};
-use replica::internal::driver::{DriverStatus, Readiness};
-use replica::internal::requests::{explain, restricted};
+use replica::consensus::driver::{DriverStatus, Readiness};
+use replica::serving::requests::{explain, restricted};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
-use storage::internal::CompactionCause;
+use storage::payload::CompactionCause;
 
 /// A peer is silent after this time, or after an election timeout if that is longer.
 const SILENCE_MIN: Duration = Duration::from_secs(3);

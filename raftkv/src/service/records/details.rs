@@ -1,14 +1,15 @@
 //! Describes requests for the access log.
 
-use protocol::internal::control::{Quota, cut_over, request::Kind as Control};
-use protocol::internal::formats::key_field;
-use protocol::internal::operations::request::Kind as Operate;
-use protocol::internal::settings::Setting;
-use replica::internal::gate::Intent;
+use protocol::Request;
+use protocol::formats::key_field;
+use protocol::proto::client as wire;
+use protocol::proto::control::request::Kind as Control;
+use protocol::proto::control::{Quota, cut_over};
+use protocol::proto::operations::request::Kind as Operate;
+use protocol::settings::Setting;
+use replica::gate::Intent;
 use serde_json::{Value, json};
 use storage::state::OWN_KEYS;
-use transport::Request;
-use transport::proto::client as wire;
 use wire::access_change_request::Change;
 
 /// The maximum number of writes that are listed for one branch of a transaction.
@@ -64,7 +65,7 @@ fn is_own(key: &[u8]) -> bool {
 
 /// The delete of a range is always logged too, so that an operator can see who has made a large mistake.
 fn is_notable(deleted: &wire::KeyRange) -> bool {
-    storage::internal::KeyRange { start: &deleted.start, end: deleted.end.as_deref() }.single_key().is_none_or(is_own)
+    storage::payload::KeyRange { start: &deleted.start, end: deleted.end.as_deref() }.single_key().is_none_or(is_own)
 }
 
 fn has_notable_write(transaction: &wire::Transaction) -> bool {
@@ -84,7 +85,7 @@ fn key(key: &[u8]) -> Value {
 }
 
 fn range(range: &wire::KeyRange) -> Value {
-    let bounds = storage::internal::KeyRange { start: &range.start, end: range.end.as_deref() };
+    let bounds = storage::payload::KeyRange { start: &range.start, end: range.end.as_deref() };
     bounds.single_key().map_or_else(|| json!({ "from": key(bounds.start), "to": bounds.end.map(key) }), key)
 }
 

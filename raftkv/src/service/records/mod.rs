@@ -10,14 +10,15 @@ pub(crate) use request_times::{RequestTimes, name_of};
 
 use super::local_node::LocalNode;
 use super::sharing::load::Tally;
-use protocol::internal::Source;
-use replica::internal::gate::Operation::{Delete, Get, Put, Transaction};
-use replica::internal::gate::{Api, Caller, Intent, Logged, Principal, RateClass, Record, Refusal, Row};
+use protocol::proto::client::{AccessRefusal, ErrorCode};
+use protocol::sharing::Source;
+use protocol::{Request, Response};
+use replica::gate::Operation::{Delete, Get, Put, Transaction};
+use replica::gate::{Api, Caller, Intent, Logged, Principal, RateClass, Record, Row};
+use replica::serving::refusal::Refusal;
 use request_times::Timing;
 use serde_json::{Value, json};
 use std::sync::Arc;
-use transport::proto::client::{AccessRefusal, ErrorCode};
-use transport::{Request, Response};
 
 /// A request whose outcome is not known yet.
 pub(crate) struct RequestRecord {

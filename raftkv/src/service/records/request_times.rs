@@ -12,10 +12,10 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use protocol::proto::client as wire;
 use rustix::time::{ClockId, clock_gettime};
 use std::cell::Cell;
 use std::time::Instant;
-use transport::proto::client as wire;
 use wire::ErrorCode;
 
 /// The latency histograms and error counters of client requests.

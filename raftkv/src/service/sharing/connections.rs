@@ -4,12 +4,11 @@
 //! the reserve cannot help the others, but the leaked connections are the ones that have been idle longest.
 
 use parking_lot::Mutex;
-use protocol::internal::Source;
-use protocol::internal::sharing::{Holder, Ledger, Reservation, Resource, ShareUsedUp};
+use protocol::sharing::{Holder, Ledger, Reservation, Resource, ShareUsedUp, Source};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use transport::internal::Activity;
+use transport::Activity;
 
 /// A connection that was used more recently is not evicted, so that a new client can send its first request.
 const IDLE_TIME_MIN: Duration = Duration::from_secs(1);
@@ -96,7 +95,7 @@ impl Drop for Admitted {
 mod tests {
     use super::*;
     use futures_util::FutureExt;
-    use protocol::internal::sharing::Plan;
+    use protocol::sharing::Plan;
 
     #[test]
     fn only_idle_connections_of_the_same_caller_are_evicted_and_only_at_a_limited_rate() {

@@ -5,9 +5,11 @@
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
-use protocol::internal::operations::{CallerLoad, Load, PrefixLoad};
-use protocol::internal::sharing::{Account, Ledger, Resource};
-use replica::internal::gate::{Intent, Repeat};
+use protocol::proto::client as wire;
+use protocol::proto::operations::{CallerLoad, Load, PrefixLoad};
+use protocol::sharing::{Account, Ledger, Resource};
+use protocol::{Request, Response};
+use replica::gate::{Intent, Repeat};
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,8 +17,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use storage::state::StateReader;
 use tokio::time::sleep;
-use transport::proto::client as wire;
-use transport::{Request, Response};
 
 /// With this time, the counts are the rates per second.
 const MEASURED_TIME: Duration = Duration::from_secs(1);

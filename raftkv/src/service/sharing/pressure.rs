@@ -4,7 +4,7 @@
 
 use super::load::log_refusal;
 use parking_lot::Mutex;
-use protocol::internal::sharing::Machine;
+use protocol::sharing::Machine;
 use std::fs::read_to_string;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -2,9 +2,10 @@
 
 use crate::service::local_node::LocalNode;
 use parking_lot::Mutex;
-use protocol::internal::Source;
-use protocol::internal::control::QuotaKind;
-use replica::internal::gate::{Refusal, user_quota};
+use protocol::proto::control::QuotaKind;
+use protocol::sharing::Source;
+use replica::gate::user_quota;
+use replica::serving::refusal::Refusal;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};

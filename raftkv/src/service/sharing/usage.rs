@@ -1,11 +1,12 @@
 //! Reports the use of the shared limits and of the quotas.
 
 use crate::service::local_node::LocalNode;
-use protocol::internal::control::{Quota, QuotaKind, Quotas};
-use protocol::internal::operations::Shortage;
-use protocol::internal::settings::Setting;
-use protocol::internal::sharing::{Holder, Kind, Ledger, Resource, largest_holder};
-use storage::internal::{LEASES_MAX, Owner, Owners, QuotaKind as StoredKind};
+use protocol::proto::control::{Quota, QuotaKind, Quotas};
+use protocol::proto::operations::Shortage;
+use protocol::settings::Setting;
+use protocol::sharing::{Holder, Kind, Ledger, Resource, largest_holder};
+use storage::payload::{Owner, QuotaKind as StoredKind};
+use storage::state::{LEASES_MAX, Owners};
 
 /// The verdict warns when this percentage of a limit is in use, which leaves time to find a leak.
 const WARNING_PERCENT: u64 = 80;

@@ -3,7 +3,7 @@
 
 use super::transcript::Transcript;
 use crate::common::{Cluster, TestNode, eventually, stderr};
-use raftkv::ports::free_runs_of_three;
+use raftkv::launch::ports::free_runs_of_three;
 
 /// Starts three nodes and makes n1 the leader, so that every run prints the same output.
 pub(crate) async fn led_by_the_first() -> Cluster {

@@ -5,7 +5,7 @@ use super::cluster::led_by_the_first;
 use super::transcript::Transcript;
 use crate::common::damage::node_with_damaged_value;
 use crate::common::{Cluster, eventually, stderr};
-use raftkv::ports::free_runs_of_three;
+use raftkv::launch::ports::free_runs_of_three;
 use std::io::Write;
 use std::process::{Output, Stdio};
 

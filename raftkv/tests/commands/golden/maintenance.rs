@@ -3,7 +3,7 @@
 use super::cluster::{led_by_the_first, start_the_fourth};
 use super::transcript::Transcript;
 use crate::common::{Cluster, stderr};
-use raftkv::ports::free_runs_of_three;
+use raftkv::launch::ports::free_runs_of_three;
 use std::process::Output;
 
 pub(crate) fn run(cluster: &Cluster, line: &str) -> Output {

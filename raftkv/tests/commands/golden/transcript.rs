@@ -44,7 +44,7 @@ impl Transcript {
 
     /// Replaces the versions of both programs.
     pub(crate) fn versions_vary(&mut self) {
-        self.replace(raftkv::internal::VERSION, "VERSION");
+        self.replace(raftkv::VERSION, "VERSION");
         self.replace(env!("CARGO_PKG_VERSION"), "VERSION");
     }
 

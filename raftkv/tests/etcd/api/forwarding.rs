@@ -66,7 +66,7 @@ async fn forwarded_writes_succeed_exactly_once_when_the_leader_fails() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_beyond_the_window_of_a_session_also_outlast_the_leader() {
-    const WRITES: i64 = client::internal::session::WINDOW as i64 + 100;
+    const WRITES: i64 = protocol::session::WINDOW as i64 + 100;
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.agreed_leader().await;
     let follower = &cluster.nodes[(leader + 1) % 3];

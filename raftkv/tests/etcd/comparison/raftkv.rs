@@ -3,8 +3,9 @@
 use super::DEADLINE;
 use super::answer::{Answer, Coming, Done, Event, Found, Kind, Pair};
 use super::operation::{Compare, Delete, Operation, Put, Range, Read, Relation, Step, Target, Transaction, Watch};
-use transport::proto::client as wire;
-use transport::{ClientConnection, Credentials, Request, Response, ScanError, WatchError};
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
+use transport::{ClientConnection, Credentials, ScanError, WatchError};
 use wire::ErrorCode;
 
 pub struct Raftkv {

@@ -19,7 +19,7 @@ impl TakeOver {
         let folder = tempfile::tempdir().unwrap();
         let mut cluster = Cluster::provision(1);
         let admin = fs::read_to_string(cluster.out().join("admin/client.crt")).unwrap();
-        let identity = transport::Certificate::first(&admin).unwrap().identity().unwrap();
+        let identity = pki::Certificate::first(&admin).unwrap().identity().unwrap();
         let script = format!(
             "new() {{ name=$1; cn=$2; shift 2
                  openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=$cn -keyout $name.key -out $name.crt \"$@\"; }}
@@ -32,7 +32,7 @@ impl TakeOver {
         );
         let created = Command::new("sh").args(["-c", &script]).current_dir(&folder).output().unwrap();
         assert!(created.status.success(), "{}", text(&created));
-        let port = raftkv::ports::free_runs_of_three(1).unwrap()[0];
+        let port = raftkv::launch::ports::free_runs_of_three(1).unwrap()[0];
         let endpoint = format!("https://localhost:{port}");
         let etcd = Command::new(tool("etcd", "etcd"))
             .arg(format!("--listen-client-urls=https://127.0.0.1:{port}"))

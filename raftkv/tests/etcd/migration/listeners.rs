@@ -13,7 +13,7 @@ use std::net::TcpStream;
 use std::process::{Child, Command, Output};
 
 fn free_port() -> u16 {
-    raftkv::ports::free_runs_of_three(1).unwrap()[0]
+    raftkv::launch::ports::free_runs_of_three(1).unwrap()[0]
 }
 
 fn set_urls(node: &mut TestNode, key: &str, urls: &[&str]) {

@@ -154,7 +154,7 @@ async fn changes_follow_until_the_switch() {
 async fn what_is_wrong_with_etcd_is_named() {
     let cluster = Cluster::start(1).await;
     let import = |arguments: &[&str]| cluster.cli(&[&["import", "--timeout", "2s"], arguments].concat());
-    let free = raftkv::ports::free_runs_of_three(1).unwrap()[0];
+    let free = raftkv::launch::ports::free_runs_of_three(1).unwrap()[0];
     let nobody = import(&["--from-etcd", &format!("127.0.0.1:{free}")]);
     assert_eq!(nobody.status.code(), Some(5), "{}", text(&nobody));
     assert!(text(&nobody).contains("etcd does not respond"), "{}", text(&nobody));

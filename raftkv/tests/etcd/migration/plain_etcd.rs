@@ -32,7 +32,7 @@ pub(super) struct PlainEtcd {
 impl PlainEtcd {
     pub(super) async fn start(version: &'static str) -> PlainEtcd {
         let folder = tempfile::tempdir().unwrap();
-        let port = raftkv::ports::free_runs_of_three(1).unwrap()[0];
+        let port = raftkv::launch::ports::free_runs_of_three(1).unwrap()[0];
         let endpoint = format!("http://127.0.0.1:{port}");
         let peer = format!("http://127.0.0.1:{}", port + 1);
         let process = Command::new(tool(version, "etcd"))

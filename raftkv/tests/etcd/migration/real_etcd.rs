@@ -32,7 +32,7 @@ impl GuardedEtcd {
         // The CLI gets the certificate as an editor on Windows saves it.
         let saved = fs::read_to_string(folder.path().join("etcd.crt")).unwrap().replace('\n', "\r\n");
         fs::write(folder.path().join("windows.crt"), format!("\u{feff}{saved}")).unwrap();
-        let port = raftkv::ports::free_runs_of_three(1).unwrap()[0];
+        let port = raftkv::launch::ports::free_runs_of_three(1).unwrap()[0];
         let (endpoint, peer) = (format!("https://127.0.0.1:{port}"), format!("http://127.0.0.1:{}", port + 1));
         let process = Command::new(tool("etcd", "etcd"))
             .args([

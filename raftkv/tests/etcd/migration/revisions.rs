@@ -118,7 +118,7 @@ async fn a_cut_over_under_load_survives_crashes_and_loses_no_acknowledged_write(
     has_reached(&cluster, there.put(Put::new("expires", "").lease(lease)).await.map_or(2, |it| it.revision)).await;
 
     let leader = cluster.agreed_leader().await;
-    let put = transport::Request::Put(Put::new("k", "v").into_wire());
+    let put = protocol::Request::Put(Put::new("k", "v").into_wire());
     let refused = cluster.connection(leader).await.call(put).await.unwrap();
     assert!(format!("{refused:?}").contains("a migration from etcd is in progress"), "{refused:?}");
     assert_says(&cluster.cli(&["status"]), 0, &["a migration from etcd is in progress"]);
@@ -148,7 +148,7 @@ async fn a_cut_over_under_load_survives_crashes_and_loses_no_acknowledged_write(
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_cut_over_can_be_undone_or_finished_and_only_then_is_the_port_taken_over() {
     let (etcd, mut cluster) = (Cluster::start(1).await, Cluster::provision(1));
-    let address = format!("127.0.0.1:{}", raftkv::ports::free_runs_of_three(1).unwrap()[0]);
+    let address = format!("127.0.0.1:{}", raftkv::launch::ports::free_runs_of_three(1).unwrap()[0]);
     let path = cluster.nodes[0].folder.join(FILE_NAME);
     let api = format!("\n[api]\ninsecure_allow_anonymous = true\nlisten_after_migration = \"{address}\"\n");
     let theirs = etcd.out().join("n1");

@@ -6,14 +6,19 @@
 use super::fixture::{ALARM, ELECTION, KEY, LEADER_ID, LEASE, LEASE_TTL_MS, PASSWORD, SPARE, SPARE_LEASE, USER};
 use super::{Operation, native, web};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use protocol::internal::control::{self, cut_over::Kind as CutOver, request::Kind as Control, step::Kind as Step};
-use protocol::internal::operations::{self, request::Kind as Operations};
-use protocol::internal::settings::{PRIORITY_MAX, Setting};
+use protocol::Request;
+use protocol::proto::admin::audit_request::Kind as Audit;
+use protocol::proto::admin::request::Kind as Admin;
+use protocol::proto::client::access_change_request::Change;
+use protocol::proto::client::access_show_request::What;
+use protocol::proto::control::cut_over::Kind as CutOver;
+use protocol::proto::control::request::Kind as Control;
+use protocol::proto::control::step::Kind as Step;
+use protocol::proto::operations::request::Kind as Operations;
+use protocol::proto::{admin, client as wire, control, operations};
+use protocol::settings::{PRIORITY_MAX, Setting};
 use serde_json::{Value, json};
 use std::fmt;
-use transport::Request;
-use transport::proto::admin::{self, audit_request::Kind as Audit, request::Kind as Admin};
-use transport::proto::client::{self as wire, access_change_request::Change, access_show_request::What};
 
 /// The name of a key, user or role that does not exist.
 const ABSENT: &str = "absent";

@@ -16,17 +16,18 @@ use crate::common::shell::address_options;
 use crate::common::{Cluster, DEADLINE, RAFTKV, TestNode, eventually, stderr};
 use crate::security::access::{client_of, folder};
 use client::AccessChange;
+use pki::{Algorithm, Authority, PrivateKey};
 use prost::Message;
-use protocol::internal::control;
-use protocol::internal::settings::Setting;
+use protocol::proto::client::access_change_request::Change;
+use protocol::proto::{admin, client as wire, control};
+use protocol::settings::Setting;
+use protocol::{Request, Response};
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 use tokio::sync::Mutex;
-use transport::proto::admin;
-use transport::proto::client::{self as wire, access_change_request::Change};
-use transport::{Algorithm, Authority, ClientConnection, PrivateKey, Request, Response};
+use transport::ClientConnection;
 
 /// The user without a role, and that user's password.
 pub(super) const USER: &str = "guest";

@@ -26,7 +26,7 @@ use fixture::{Caller, Condition, Fixture};
 use futures_util::future::join_all;
 use native::NativeClient;
 use outcome::{Class, Outcome};
-use replica::internal::gate::Operation;
+use replica::gate::Operation;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::Semaphore;

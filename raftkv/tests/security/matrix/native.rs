@@ -5,14 +5,12 @@ use super::outcome::{Class, Outcome};
 use crate::common::{DEADLINE, TestNode};
 use crate::security::access::credentials;
 use bytes::Bytes;
+use pki::{Algorithm, Authority, LEAF_VALIDITY, Validity};
 use prost::Message as _;
-use protocol::internal::{control, operations};
-use transport::proto::admin::{self, request::Kind as Admin};
-use transport::proto::client as wire;
-use transport::{
-    AdminError, Algorithm, Authority, ClientConnection, ConnectError, Credentials, EnrolError, LEAF_VALIDITY, Request,
-    Response, ScanError, Validity, WatchError,
-};
+use protocol::proto::admin::request::Kind as Admin;
+use protocol::proto::{admin, client as wire, control, operations};
+use protocol::{Request, Response};
+use transport::{AdminError, ClientConnection, ConnectError, Credentials, EnrolError, ScanError, WatchError};
 
 /// A request of the native protocol.
 pub(super) enum Message {

@@ -1,9 +1,9 @@
 //! Sorts the responses of all APIs into a few classes.
 
 use hyper::StatusCode;
+use protocol::proto::client::{self as wire, ErrorCode};
 use std::fmt;
 use tonic::Code;
-use transport::proto::client::{self as wire, ErrorCode};
 
 /// What a response means for the caller. `expected.txt` describes the classes that may be expected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

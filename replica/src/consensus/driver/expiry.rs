@@ -21,8 +21,8 @@
 use super::{Driver, DriverSizes, Host, StateFacts};
 use raft::{Instant, LogPosition, Role, Term};
 use std::time::Duration;
-use storage::internal::Command;
-use storage::state::FORMAT_WITH_TRANSACTIONS;
+use storage::format::FORMAT_WITH_TRANSACTIONS;
+use storage::payload::Command;
 
 /// How far the state's time may fall behind the leader's while a lease or session exists. A lease
 /// may gain this much when the leader of an idle cluster changes.

@@ -18,8 +18,8 @@ use super::{Driver, Host};
 use raft::{Instant, NodeId, Role, Term};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use storage::internal::Command;
-use storage::state::{FORMAT_WITH_TIME, FORMAT_WITH_TRANSACTIONS, STATE_FORMAT_OLDEST};
+use storage::format::{FORMAT_WITH_TIME, FORMAT_WITH_TRANSACTIONS, STATE_FORMAT_OLDEST};
+use storage::payload::Command;
 
 /// The formats that this node and its peers support.
 #[derive(Debug, Clone)]

@@ -3,7 +3,7 @@
 
 use super::freshness::LeaderCommit;
 use super::{Driver, Host};
-use protocol::internal::replica::{ReplicaMessage, replica_message};
+use protocol::proto::replica::{ReplicaMessage, replica_message};
 use raft::{Event, Instant, LogIndex, Message, NodeId, Promise, Role, Term};
 use std::time::Duration;
 

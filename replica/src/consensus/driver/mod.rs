@@ -73,7 +73,7 @@ use membership::snapshot_sender::SnapshotSender;
 use raft::{Actions, Changed, DropReason, Event, Instant, LogIndex, LogRange, Node, Role};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
-use storage::internal::BatchEncoder;
+use storage::payload::BatchEncoder;
 use time::ClusterClock;
 use time::wall_clock::WallClocks;
 use timestamp_echoes::TimestampEchoes;

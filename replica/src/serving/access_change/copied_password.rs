@@ -6,11 +6,11 @@ use crate::serving::control::{refused, write};
 use crate::serving::refusal::Refusal;
 use crate::serving::requests::control_reply;
 use crate::serving::service::ServiceHost;
-use protocol::internal::control as wire;
-use protocol::internal::migration::passwords::{BCRYPT_COST_MAX, FORMAT_WITH_BCRYPT, bcrypt_of};
+use protocol::migration::passwords::{BCRYPT_COST_MAX, FORMAT_WITH_BCRYPT, bcrypt_of};
 use protocol::proto::client::ErrorCode;
-use storage::internal::{AccessChange, AccessRow, Command, EncodedCommand, Outcome, User};
-use storage::state::Access;
+use protocol::proto::control as wire;
+use storage::payload::{AccessChange, AccessRow, Command, EncodedCommand, User};
+use storage::state::{Access, Outcome};
 
 /// Sets the hash, unless the user does not exist or the sender does not own an unfinished migration.
 /// This node must be the leader.

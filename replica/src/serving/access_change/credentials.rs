@@ -4,12 +4,12 @@
 use crate::consensus::driver::{WriteOutcome, WriteRefusal};
 use crate::serving::access::Permissions;
 use bytes::Bytes;
-use pki::internal::invitation::{self, InvitationRow};
-use pki::internal::revocation::OF_DELETED_USER;
+use pki::invitation::{self, InvitationRow};
+use pki::revocation::OF_DELETED_USER;
 use pki::token::{self, TokenRow};
-use protocol::internal::successor;
-use storage::internal::{Command, EncodedCommand, EndedCredentials, KeyRange, Outcome, RangeLimits};
-use storage::state::{Engine, ReadError, ScanOptions, StateReader};
+use protocol::kv::successor;
+use storage::payload::{Command, EncodedCommand, EndedCredentials, KeyRange, RangeLimits};
+use storage::state::{Engine, Outcome, ReadError, ScanOptions, StateReader};
 
 /// The certificates and tokens of one user.
 pub(super) struct Credentials {

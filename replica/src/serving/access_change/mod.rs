@@ -18,8 +18,8 @@ use credentials::Credentials;
 use protocol::Response;
 use protocol::proto::client as wire;
 use std::sync::Arc;
-use storage::internal::{AccessChange, Command, EncodedCommand, Outcome, SessionCall};
-use storage::state::Access;
+use storage::payload::{AccessChange, Command, EncodedCommand, SessionCall};
+use storage::state::{Access, Outcome};
 use wire::access_change_request::Change;
 
 /// Hashes the password in a request, if there is one, and carries out the request.

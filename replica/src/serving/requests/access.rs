@@ -11,10 +11,10 @@
 use super::{QueryError, Refused, RequestLimits, error, range_of};
 use crate::serving::access::Permissions;
 use protocol::Response;
-use protocol::internal::access_limits::{BYTES_MAX, NAME_BYTES_MAX, ROLE_PERMISSIONS_MAX, ROW_BYTES, USER_ROLES_MAX};
+use protocol::access_limits::{BYTES_MAX, NAME_BYTES_MAX, ROLE_PERMISSIONS_MAX, ROW_BYTES, USER_ROLES_MAX};
 use protocol::proto::client as wire;
 use std::collections::BTreeSet;
-use storage::internal::{AccessChange, AccessRow, Permission, Role, User};
+use storage::payload::{AccessChange, AccessRow, Permission, Role, User};
 use storage::state::{Access, Engine, ROOT, StateReader};
 use wire::access_change_request::Change;
 use wire::access_show_request::What;

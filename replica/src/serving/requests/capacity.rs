@@ -5,11 +5,10 @@
 
 use super::{Refused, error};
 use protocol::proto::client as wire;
-use storage::internal::Usage;
+use storage::state::Usage;
 
 /// What the memory of a node can hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct Capacity {
     /// The most keys that a transaction may delete. It needs more memory for them than a plain delete.
     pub transaction_delete_keys_max: u32,

@@ -2,15 +2,14 @@
 //! restrict.
 
 use super::{Refused, RequestLimits, error, too_large};
-use protocol::internal::control::request::Kind;
-use protocol::internal::control::{self as wire, cut_over, step};
 use protocol::proto::client::ErrorCode;
-use storage::internal::HistoryCommand;
-use storage::internal::{
-    Alarm, AlarmKind, Command, CopiedLeases, CopiedPair, CutOver, CutOverStep, EncodedCommand, MigrationCommand,
-    MigrationStep, Restriction,
+use protocol::proto::control::request::Kind;
+use protocol::proto::control::{self as wire, cut_over, step};
+use storage::payload::{
+    Alarm, AlarmKind, Command, CopiedLeases, CopiedPair, CutOverStep, EncodedCommand, HistoryCommand, MigrationCommand,
+    MigrationStep,
 };
-use storage::state::{Engine, OWN_KEYS, StateReader};
+use storage::state::{CutOver, Engine, OWN_KEYS, Restriction, StateReader};
 
 /// How much a step may contain in addition to the largest key-value pair.
 const STEP_EXCESS_BYTES_MAX: u64 = 1 << 20;
@@ -20,7 +19,6 @@ const SUBJECT_BYTES_MAX: usize = 300;
 
 impl RequestLimits {
     /// The maximum size of a step of a migration.
-    #[doc(hidden)]
     #[must_use]
     pub fn step_bytes_max(&self) -> u64 {
         self.key_bytes_max + self.value_bytes_max + STEP_EXCESS_BYTES_MAX
@@ -30,7 +28,6 @@ impl RequestLimits {
     ///
     /// # Errors
     /// When the request is invalid or over a limit.
-    #[doc(hidden)]
     pub fn control(&self, request: &Kind) -> Result<Option<EncodedCommand>, Refused> {
         let command = match request {
             Kind::Settings(_) | Kind::Show(_) | Kind::ShowNotes(_) => return Ok(None),

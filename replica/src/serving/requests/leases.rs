@@ -11,7 +11,7 @@ use crate::serving::access::Permissions;
 use bytes::Bytes;
 use protocol::Response;
 use protocol::proto::client as wire;
-use storage::internal::{Command, EncodedCommand, LeaseLimits};
+use storage::payload::{Command, EncodedCommand, LeaseLimits};
 use storage::state::{Access, Engine, LeaseStatus, Right, StateReader};
 use wire::ErrorCode;
 

@@ -25,6 +25,7 @@ mod transactions;
 mod writes;
 
 pub(crate) use access::{Unchanged, unchanged_reply};
+pub use capacity::Capacity;
 pub use control::{check_complete, control_reply, explain, restricted};
 pub use leases::{LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN};
 pub use members::change_refused;
@@ -40,12 +41,12 @@ use crate::consensus::shared_state::SharedState;
 use crate::serving::access::Permissions;
 use bytes::Bytes;
 use protocol::Response;
-use protocol::internal::settings::Setting;
 use protocol::proto::client as wire;
+use protocol::settings::Setting;
 use raft::NodeId;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use storage::internal::{KeyRange, RangeLimits};
+use storage::payload::{KeyRange, RangeLimits};
 use storage::state::{Engine, KeyValue, ReadError, StateReader};
 use wire::ErrorCode;
 
@@ -111,7 +112,6 @@ impl ReadLevel {
 
 impl RequestLimits {
     /// Replaces the limits that are set in the cluster.
-    #[doc(hidden)]
     #[must_use]
     pub fn in_effect(self, state: &SharedState<impl Engine>) -> RequestLimits {
         state.with_settings(|stored| {

@@ -10,7 +10,7 @@ use super::{QueryError, ReadLevel, Refused, error, key_value};
 use crate::serving::access::Permissions;
 use protocol::proto::client as wire;
 use std::iter::FusedIterator;
-use storage::internal::{KeyRange, RangeRead, SortBy};
+use storage::payload::{KeyRange, RangeRead, SortBy};
 use storage::state::{
     Access, Engine, KeyValue, RangeOutcome, ReadError, RevisionFilter, Right, RocksEngine, Scan, ScanOptions,
     StateReader,
@@ -140,7 +140,6 @@ impl<E: Engine> ScanReplies<E> {
     }
 
     /// Limits the key-value pairs in one chunk. The simulator has too few keys for the default.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_chunk_pairs_max(self, chunk_pairs_max: usize) -> ScanReplies<E> {
         ScanReplies { chunk_pairs_max, ..self }
@@ -257,7 +256,7 @@ mod tests {
     use crate::serving::requests::read_failed;
     use bytes::Bytes;
     use raft::{Entry, EntryKind, LogIndex, Membership, NodeId, Term};
-    use storage::internal::{BatchEncoder, Command, Put};
+    use storage::payload::{BatchEncoder, Command, Put};
     use storage::state::{Bootstrap, MemoryEngine, StateMachine};
 
     /// `a` to `e`, written at revisions 2 to 6 with the values 5 to 1; then `b` again at revision

@@ -8,7 +8,7 @@
 use super::writes::{Asked, Write};
 use super::{Refused, RequestLimits, error};
 use protocol::proto::client as wire;
-use storage::internal::{Command, EncodedCommand};
+use storage::payload::{Command, EncodedCommand};
 use wire::ErrorCode;
 
 /// The default time to live of a session without writes: ten minutes.

@@ -14,7 +14,7 @@ use crate::serving::access::Permissions;
 use crate::serving::refusal::Refusal;
 use protocol::Response;
 use protocol::proto::client as wire;
-use storage::internal::{
+use storage::payload::{
     Command, Compare, CompareTarget, EncodedCommand, InvalidCommand, NESTING_MAX, Operation, RangeLimits, RangeRead,
     Relation, SortBy, Transaction, TransactionError,
 };

@@ -12,11 +12,11 @@ use super::{Excess, KEYS_MAX, Refused, RequestLimits, error, key_value, key_valu
 use crate::consensus::driver::WriteOutcome;
 use crate::serving::access::{Permissions, refused, unnamed};
 use protocol::Response;
-use protocol::internal::control::QuotaKind;
 use protocol::proto::client as wire;
+use protocol::proto::control::QuotaKind;
 use raft::LogIndex;
-use storage::internal::{Command, Condition, EncodedCommand, LeaseBinding, Outcome, Put, SessionCall};
-use storage::state::{Engine, ReadError, StateReader};
+use storage::payload::{Command, Condition, EncodedCommand, LeaseBinding, Put, SessionCall};
+use storage::state::{Engine, Outcome, ReadError, StateReader};
 use wire::ErrorCode;
 
 /// A request that goes through the log.

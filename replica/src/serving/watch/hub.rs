@@ -302,8 +302,9 @@ mod tests {
     use bytes::Bytes;
     use raft::{Entry, EntryKind, LogIndex, Membership, Term};
     use std::ops::RangeInclusive;
-    use storage::internal::{BatchEncoder, Command, Put};
-    use storage::state::{Bootstrap, MemoryEngine, STATE_FORMAT, StateMachine};
+    use storage::format::STATE_FORMAT;
+    use storage::payload::{BatchEncoder, Command, Put};
+    use storage::state::{Bootstrap, MemoryEngine, StateMachine};
 
     fn machine() -> StateMachine<MemoryEngine> {
         let bootstrap = Bootstrap { cluster: "test".to_owned(), membership: Membership::default() };

@@ -5,7 +5,7 @@ use super::table::WatchFilter;
 use crate::serving::requests::{Refused, error, key_value};
 use protocol::proto::client as wire;
 use std::time::Duration;
-use storage::internal::KeyRange;
+use storage::payload::KeyRange;
 use storage::state::{Change, Engine, ReadError, StateReader};
 use wire::ErrorCode;
 

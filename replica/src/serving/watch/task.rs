@@ -19,8 +19,8 @@ use crate::serving::service::{Service, ServiceHost, read_failed};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either, select};
 use parking_lot::Mutex;
-use protocol::internal::sharing::{Account, Reservation, Resource};
 use protocol::proto::client as wire;
+use protocol::sharing::{Account, Reservation, Resource};
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::fmt::Display;
@@ -28,7 +28,7 @@ use std::ops::RangeInclusive;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
-use storage::internal::KeyRange;
+use storage::payload::KeyRange;
 use storage::state::{Change, ChangePosition, Changes, PartBounds, ReadError, Right};
 
 /// A client that takes longer to read a large part gives up its slot, and the rest is read again.

@@ -42,10 +42,6 @@ pub const SECTOR_BYTES: usize = 512;
 #[derive(Clone)]
 pub struct SimDisk(Arc<Mutex<State>>);
 
-// Released versions have these traits, which the locks of parking_lot would remove.
-impl std::panic::RefUnwindSafe for SimDisk {}
-impl std::panic::UnwindSafe for SimDisk {}
-
 struct State {
     random: Random,
     files: BTreeMap<u64, FileState>,

@@ -2,7 +2,7 @@
 
 use crate::environment::random::Random;
 use bytes::Bytes;
-use protocol::internal::control::Pair;
+use protocol::proto::control::Pair;
 use std::collections::BTreeMap;
 
 /// The leases of etcd.

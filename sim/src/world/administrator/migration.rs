@@ -8,8 +8,10 @@ use super::Administrator;
 use super::etcd::LEASES;
 use crate::model::{Migration, Model};
 use bytes::Bytes;
-use protocol::internal::control::{self as wire, cut_over, request::Kind, step};
-use storage::internal::{CutOverStage, KeyRange, MigrationPhase};
+use protocol::proto::control::request::Kind;
+use protocol::proto::control::{self as wire, cut_over, step};
+use storage::payload::KeyRange;
+use storage::state::{CutOverStage, MigrationPhase};
 
 const SOURCE: u64 = 7;
 

@@ -9,13 +9,15 @@ use crate::model::Model;
 use crate::settings::Settings;
 use crate::world::{Event, Phase, World};
 use etcd::Etcd;
-use protocol::internal::control::{self as wire, request::Kind};
+use protocol::proto::client::ErrorCode;
+use protocol::proto::control as wire;
+use protocol::proto::control::request::Kind;
 use raft::LogIndex;
-use replica::internal::gate::{Api, Caller, Intent};
-use replica::internal::{Maintainer, control};
+use replica::gate::{Api, Caller, Intent};
+use replica::maintenance::Maintainer;
+use replica::serving::control;
 use std::time::Duration;
-use storage::internal::Outcome;
-use transport::proto::client::ErrorCode;
+use storage::state::Outcome;
 
 /// The pause between two requests during a migration, and at other times.
 const MIGRATION_PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(500));

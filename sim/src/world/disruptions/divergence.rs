@@ -7,13 +7,13 @@ use crate::faults::FaultKind;
 use crate::world::World;
 use crate::world::node::index_of;
 use crate::world::node::tasks::TaskNode;
-use replica::internal::Maintainer;
-use replica::internal::consistency::{compare, own_hashes, record_divergence};
-use replica::internal::divergence::check_not_diverged;
-use replica::internal::failure::StartFailure;
-use replica::internal::marker::Marker;
+use protocol::proto::admin::{HashRound, Hashes};
+use replica::disk::marker::Marker;
+use replica::errors::failure::StartFailure;
+use replica::maintenance::Maintainer;
+use replica::maintenance::consistency::{compare, own_hashes, record_divergence};
+use replica::startup::divergence::check_not_diverged;
 use std::sync::Arc;
-use transport::proto::admin::{HashRound, Hashes};
 
 impl World {
     pub(crate) fn diverge(&mut self, node: usize) {

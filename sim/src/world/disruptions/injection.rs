@@ -4,10 +4,10 @@ use crate::environment::schedule::Time;
 use crate::faults::{CutShape, FaultKind, draw_cut};
 use crate::world::node::Presence;
 use crate::world::{Event, FaultEnd, Phase, World};
-use replica::internal::Maintainer;
+use protocol::proto::client::LeaderTransferRequest;
+use protocol::{Request, Response};
+use replica::maintenance::Maintainer;
 use std::time::Duration;
-use transport::proto::client::LeaderTransferRequest;
-use transport::{Request, Response};
 
 impl World {
     /// Schedules the next fault of this kind, if they happen one at a time.

@@ -5,7 +5,7 @@ use crate::settings::member_of;
 use crate::world::node::{Presence, index_of};
 use crate::world::{AtNode, Event, World};
 use raft::{MemberRole, Membership, MembershipChange, NodeId};
-use replica::internal::driver::{ChangeRefusal, ChangeRequest, Input, MemberEdit, NewMember};
+use replica::consensus::driver::{ChangeRefusal, ChangeRequest, Input, MemberEdit, NewMember};
 use std::time::Duration;
 
 /// The maximum number of voters that the operator configures.
@@ -186,7 +186,11 @@ impl World {
     }
 
     /// Handles the response to the operator's membership change.
-    fn change_answered(&mut self, node: usize, answer: Result<replica::internal::driver::ChangeReport, ChangeRefusal>) {
+    fn change_answered(
+        &mut self,
+        node: usize,
+        answer: Result<replica::consensus::driver::ChangeReport, ChangeRefusal>,
+    ) {
         self.trace_line(format_args!("node {}: result of the membership change: {answer:?}", node + 1));
         self.end_change(node);
         for learner in answer.iter().filter(|report| report.index.is_some()).flat_map(|report| &report.added) {

@@ -5,10 +5,10 @@ use crate::workload::user_name;
 use crate::world::World;
 use crate::world::node::{Process, index_of};
 use bytes::Bytes;
-use protocol::internal::settings::{PRIORITY_DEFAULT, Setting};
+use protocol::settings::{PRIORITY_DEFAULT, Setting};
 use raft::NodeId;
-use replica::internal::driver::{Input, SettingsEdit, SettingsRefusal};
-use storage::internal::QuotaKind;
+use replica::consensus::driver::{Input, SettingsEdit, SettingsRefusal};
+use storage::payload::QuotaKind;
 
 /// The values that the operator chooses from. The sizes of keys and values stay the same, because the
 /// clients of the simulator expect their requests to be valid.

@@ -6,13 +6,13 @@
 use crate::environment::schedule::Time;
 use crate::world::node::{Outbox, index_of};
 use crate::world::{InProcess, World};
-use protocol::internal::settings::Setting;
+use protocol::settings::Setting;
 use raft::Term;
-use replica::internal::driver::{Input, Measurements, Readiness, SettingsEdit, Symptoms};
-use replica::internal::service::ServiceHost;
+use replica::consensus::driver::{Input, Measurements, Readiness, SettingsEdit, Symptoms};
+use replica::serving::service::ServiceHost;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use storage::internal::FORMAT_WITH_SETTINGS;
+use storage::format::FORMAT_WITH_SETTINGS;
 
 /// The nodes forget the grades of former leaders in this time.
 const CALM: Duration = Duration::from_secs(25);

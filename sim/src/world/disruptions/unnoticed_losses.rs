@@ -12,9 +12,9 @@ use crate::world::node::disks::Disks;
 use crate::world::node::index_of;
 use crate::world::{AtNode, Event, FaultEnd, Phase, World};
 use raft::{Body, LogIndex, Message, NodeId, RepairId, Role, Term};
-use replica::internal::driver::Input;
-use replica::internal::failure::NodeFailure;
-use replica::internal::peers::others_can_repair;
+use replica::consensus::driver::Input;
+use replica::errors::failure::NodeFailure;
+use replica::startup::peers::others_can_repair;
 use std::time::Duration;
 use storage::wal::disk::Disk;
 

@@ -8,8 +8,9 @@
 
 use crate::faults::FaultKind;
 use crate::world::{Phase, World};
-use replica::internal::failure::{InstallError, NodeFailure};
-use storage::state::{STATE_FORMAT, StateError};
+use replica::errors::failure::{InstallError, NodeFailure};
+use storage::format::STATE_FORMAT;
+use storage::state::StateError;
 
 /// The newest format of each released version.
 const RELEASED: [u32; 3] = [4, 5, 6];

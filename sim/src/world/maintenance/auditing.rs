@@ -7,16 +7,18 @@ use crate::world::{Phase, World};
 use bytes::Bytes;
 use futures_util::future::join3;
 use prost::Message;
+use protocol::proto::admin::audit_request::Kind;
+use protocol::proto::admin::{Attest, AuditRequest};
+use protocol::proto::client::ErrorCode;
 use raft::LogIndex;
-use replica::internal::access::Requester;
-use replica::internal::audit::{self, Auditor, OwnKey};
-use replica::internal::gate::{Caller, Intent, Operation, Refusal};
-use replica::internal::runtime::Runtime;
+use replica::gate::{Caller, Intent, Operation};
+use replica::maintenance::audit::{self, Auditor, OwnKey};
+use replica::serving::access::Requester;
+use replica::serving::refusal::Refusal;
+use replica::serving::runtime::Runtime;
 use std::sync::Arc;
 use std::time::Duration;
 use storage::state::AuditSettings;
-use transport::proto::admin::{Attest, AuditRequest, audit_request::Kind};
-use transport::proto::client::ErrorCode;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 

@@ -12,14 +12,14 @@ use bytes::Bytes;
 use futures_channel::oneshot;
 use prost::Message;
 use protocol::kv::Put;
+use protocol::proto::admin::request::Kind;
+use protocol::proto::client::ErrorCode;
+use protocol::{Request, Response};
 use raft::NodeId;
-use replica::internal::access::Requester;
-use replica::internal::gate::{self, Api, Intent, Principal};
-use replica::internal::service::{Answer, Interest};
+use replica::gate::{self, Api, Intent, Principal};
+use replica::serving::access::Requester;
+use replica::serving::service::{Answer, Interest};
 use std::sync::Arc;
-use transport::proto::admin::request::Kind;
-use transport::proto::client::ErrorCode;
-use transport::{Request, Response};
 
 /// The client in whose name the operator acts. It usually has the role root while access control is on.
 const OPERATOR: usize = 1;
@@ -75,7 +75,7 @@ impl TaskNode {
         let operator =
             gate::Caller { principal: Principal::User(user_name(OPERATOR).into()), source: None, api: Api::Native };
         self.gate().call(&operator, request, Caller(sender));
-        response.await.unwrap_or_else(|_| gate::Refusal::Stopping.into())
+        response.await.unwrap_or_else(|_| replica::serving::refusal::Refusal::Stopping.into())
     }
 
     /// Responds to another member's maintenance request.

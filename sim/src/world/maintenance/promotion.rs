@@ -5,13 +5,14 @@ use crate::settings::CLUSTER;
 use crate::workload::user_name;
 use crate::world::node::tasks::TaskNode;
 use crate::world::{Phase, World};
+use protocol::proto::client::ErrorCode;
+use protocol::proto::client::member_edit::Kind;
+use protocol::{Request, Response};
 use raft::NodeId;
-use replica::internal::Maintainer;
-use replica::internal::access::Requester;
-use replica::internal::driver::MemberEdit;
-use replica::internal::promotion::{promote_learners, promotion_key};
-use transport::proto::client::{ErrorCode, member_edit::Kind};
-use transport::{Request, Response};
+use replica::consensus::driver::MemberEdit;
+use replica::maintenance::Maintainer;
+use replica::maintenance::promotion::{promote_learners, promotion_key};
+use replica::serving::access::Requester;
 
 impl World {
     /// Sometimes requests the promotion of a learner that has just been added.

@@ -3,20 +3,21 @@
 use crate::model::{Model, ROLLBACK_MARK};
 use crate::world::node::tasks::TaskNode;
 use crate::world::{Phase, World};
-use client::internal::rollback::{Difference, restore};
-use protocol::internal::operations::{HoldRequest, LogPlace, LogRequest, TimesRequest};
+use client::kv::rollback::{Difference, restore};
 use protocol::kv::{Compare, KeyValue};
+use protocol::proto::operations::{HoldRequest, LogPlace, LogRequest, TimesRequest};
+use protocol::{Request, Response};
 use raft::{LogIndex, LogRange};
-use replica::internal::access::Requester;
-use replica::internal::driver::Input;
-use replica::internal::gate::{Caller, Intent, Operation};
-use replica::internal::runtime::Runtime;
-use replica::internal::service::ServiceHost;
-use replica::internal::{Maintainer, history, undo};
+use replica::consensus::driver::Input;
+use replica::gate::{Caller, Intent, Operation};
+use replica::maintenance::Maintainer;
+use replica::serving::access::Requester;
+use replica::serving::runtime::Runtime;
+use replica::serving::service::ServiceHost;
+use replica::serving::{history, undo};
 use std::collections::BTreeSet;
 use std::time::Duration;
-use storage::internal::KeyRange;
-use transport::{Request, Response};
+use storage::payload::KeyRange;
 
 /// How far back a rollback goes, and how long its operator reads the summary.
 const ROLLBACK_AGE_MAX_MS: u64 = 20_000;
@@ -142,7 +143,7 @@ fn differences(model: &Model, then: u64, now: u64) -> Vec<Difference> {
     let at = |key: &[u8], revision| {
         let kv = model.at(key, revision)?.clone();
         let storage::state::KeyValue { key, value, create_revision, mod_revision, version, lease } = kv;
-        Some(KeyValue::from(transport::proto::client::KeyValue {
+        Some(KeyValue::from(protocol::proto::client::KeyValue {
             key,
             value,
             create_revision,

@@ -1,6 +1,6 @@
 //! Nodes that forward writes for their clients, as they do for etcd's API.
 //!
-//! [`replica::internal::gate::forwarding`] makes the decisions. This file supplies connections, timers and
+//! [`replica::gate::forwarding`] makes the decisions. This file supplies connections, timers and
 //! sessions. A forwarded request always names its user, and each user has a session of its own.
 
 use crate::check::OperationId;
@@ -11,19 +11,19 @@ use crate::environment::task::{Port, Task};
 use crate::workload::ClientRequest;
 use crate::world::node::{Pending, Process};
 use crate::world::{AtNode, Event, InProcess, World};
-use client::internal::session::{Number, Sessions, Standing, WINDOW};
-use replica::internal::gate::Refusal;
-use replica::internal::gate::forwarding::{Forwarder, execute};
-use replica::internal::members::{self, Members};
-use replica::internal::requests::removed;
+use protocol::proto::client as wire;
+use protocol::session::{Number, Sessions, Standing, WINDOW};
+use protocol::{CallError, Request, Response};
+use replica::cluster::members::{self, Members};
+use replica::gate::forwarding::{Forwarder, execute};
+use replica::serving::refusal::Refusal;
+use replica::serving::requests::removed;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use transport::proto::client as wire;
-use transport::{CallError, Request, Response};
 use wire::ErrorCode;
 
 /// The pause between two attempts.

@@ -3,22 +3,22 @@
 
 use crate::world::node::engine::SimEngine;
 use bytes::Bytes;
-use protocol::internal::replica::ReplicaMessage;
+use protocol::proto::replica::ReplicaMessage;
 use raft::{
     Changed, FetchSnapshot, InstallSnapshot, Instant, Load, LogIndex, LogPosition, Membership, Message, NodeId,
     RepairId,
 };
-use replica::internal::audit::OwnKey;
-use replica::internal::data_loss::RepairMarker;
-use replica::internal::driver::{ApplyJob, EarlyRenewals, Host, Measurements, PersistJob, ReadWaiter};
+use replica::consensus::driver::{ApplyJob, EarlyRenewals, Host, Measurements, PersistJob, ReadWaiter};
+use replica::maintenance::audit::OwnKey;
+use replica::startup::data_loss::RepairMarker;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use storage::internal::PurgeStep;
 use storage::state::StateReader;
+use storage::wal::PurgeStep;
 
 /// One request of a driver.
 pub(crate) enum HostRequest {

@@ -7,11 +7,11 @@
 
 use crate::world::World;
 use crate::world::node::Presence;
-use replica::internal::driver::Input;
-use replica::internal::incarnation::{Bootstrap, Incarnations};
-use replica::internal::marker::FIRST_START;
+use protocol::Verdict;
+use replica::consensus::driver::Input;
+use replica::disk::marker::FIRST_START;
+use replica::startup::incarnation::{Bootstrap, Incarnations};
 use storage::wal::disk::Disk;
-use transport::Verdict;
 
 impl World {
     /// Lets `node` verify one generation of `peer`'s process. Returns `None` if the disk of `node`

@@ -4,12 +4,12 @@ use crate::environment::schedule::Time;
 use crate::world::node::service::SimServiceHost;
 use crate::world::node::{Node, index_of};
 use crate::world::{InProcess, World};
-use protocol::internal::PeerResponse;
+use protocol::PeerResponse;
 use raft::{Membership, NodeId};
-use replica::internal::linked_members::REMOVED_LINK_GRACE;
-use replica::internal::removal;
-use replica::internal::runtime::Runtime;
-use replica::internal::service::ServiceHost;
+use replica::cluster::linked_members::REMOVED_LINK_GRACE;
+use replica::cluster::removal;
+use replica::serving::runtime::Runtime;
+use replica::serving::service::ServiceHost;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

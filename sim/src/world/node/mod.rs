@@ -38,30 +38,30 @@ use crate::world::node::watching::Watches;
 use parking_lot::Mutex;
 use protocol::PeerSet;
 use raft::{Entry, InstallSnapshot, LogIndex, LogPosition, MembershipChange, NodeId, RepairId, Role, Term};
-use replica::internal::apply_worker::ApplyWorker;
-use replica::internal::audit::{KEY_FILE, OwnKey};
-use replica::internal::data_loss::{Loss, RepairMarker};
-use replica::internal::driver::{
+use replica::cluster::linked_members::LinkedMembers;
+use replica::cluster::members::Members;
+use replica::cluster::removal::RefusalNote;
+use replica::consensus::apply_worker::ApplyWorker;
+use replica::consensus::driver::{
     ApplyJob, Driver, DriverConfig, Input, PersistJob, ReadWaiter, RestoredDisk, StateFacts,
 };
-use replica::internal::error::StartError;
-use replica::internal::incarnation::{self, Confirmations, Incarnations};
-use replica::internal::linked_members::LinkedMembers;
-use replica::internal::log_worker::LogWorker;
-use replica::internal::marker::{FIRST_START, InstallIntent, Marker};
-use replica::internal::members::Members;
-use replica::internal::peers::PeersNote;
-use replica::internal::recovery::{Opened, recover};
-use replica::internal::removal::RefusalNote;
-use replica::internal::service::Service;
-use replica::internal::shutdown_note::ShutdownNote;
+use replica::consensus::log_worker::LogWorker;
+use replica::disk::marker::{FIRST_START, InstallIntent, Marker};
+use replica::disk::shutdown_note::ShutdownNote;
+use replica::errors::error::StartError;
+use replica::maintenance::audit::{KEY_FILE, OwnKey};
+use replica::serving::service::Service;
+use replica::startup::data_loss::{Loss, RepairMarker};
+use replica::startup::incarnation::{self, Confirmations, Incarnations};
+use replica::startup::peers::PeersNote;
+use replica::startup::recovery::{Opened, recover};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use storage::internal::PurgeStep;
-use storage::state::{Bootstrap, RunBounds, STATE_FORMAT, StateMachine};
+use storage::format::STATE_FORMAT;
+use storage::state::{Bootstrap, RunBounds, StateMachine};
 use storage::wal::disk::Disk;
-use storage::wal::{LogConfig, LogError, LogReader, LogStore, Preparation, SegmentedLog};
+use storage::wal::{LogConfig, LogError, LogReader, LogStore, Preparation, PurgeStep, SegmentedLog};
 
 /// A simulated node, with its disks, its clock and its running process, if any. Nodes are indexed
 /// from zero, and the [`NodeId`] is the index plus one.
@@ -444,7 +444,7 @@ impl Node {
     }
 
     pub(crate) fn wall_clock_ms(&self, now: Time) -> u64 {
-        (EPOCH_MS + protocol::internal::milliseconds(now.since(Time::START))).saturating_add_signed(self.wall_offset_ms)
+        (EPOCH_MS + protocol::kv::milliseconds(now.since(Time::START))).saturating_add_signed(self.wall_offset_ms)
     }
 
     pub(crate) fn leads(&self) -> bool {

@@ -1,17 +1,17 @@
 //! Nodes that shut down gracefully, for a restart or after their removal.
 //!
-//! [`replica::internal::shutdown`] decides the order. This module executes the steps.
+//! [`replica::consensus::shutdown`] decides the order. This module executes the steps.
 
 use crate::environment::schedule::Time;
 use crate::environment::task::{Port, Task};
 use crate::world::node::{Node, Process};
 use crate::world::{InProcess, World};
 use raft::Role;
-use replica::internal::driver::Input;
-use replica::internal::failure::NodeFailure;
-use replica::internal::service::ServiceHost;
-use replica::internal::shutdown::{ShuttingDown, shut_down};
-use replica::internal::shutdown_note::ShutdownNote;
+use replica::consensus::driver::Input;
+use replica::consensus::shutdown::{ShuttingDown, shut_down};
+use replica::disk::shutdown_note::ShutdownNote;
+use replica::errors::failure::NodeFailure;
+use replica::serving::service::ServiceHost;
 use std::cell::Cell;
 use std::ops::ControlFlow::{Break, Continue};
 use std::rc::Rc;

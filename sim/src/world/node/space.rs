@@ -4,12 +4,12 @@
 use crate::world::node::{Process, index_of};
 use crate::world::{FaultEnd, InProcess, World};
 use raft::{Entry, EntryKind, Role, Term};
-use replica::internal::driver::{Input, SpaceSample};
-use replica::internal::failure::NodeFailure;
-use replica::internal::reserve::{DiskUsage, FileSizes, Space};
+use replica::consensus::driver::{Input, SpaceSample};
+use replica::disk::reserve::{DiskUsage, FileSizes, Space};
+use replica::errors::failure::NodeFailure;
 use std::time::Duration;
-use storage::internal::{BatchDecoder, Command, HistorySize};
-use storage::state::StateError;
+use storage::payload::{BatchDecoder, Command};
+use storage::state::{HistorySize, StateError};
 
 /// How often the state's size is sampled.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);

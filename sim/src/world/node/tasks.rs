@@ -9,19 +9,19 @@ use crate::world::node::{Outbox, Process, index_of};
 use crate::world::{AtNode, Event, InProcess, World};
 use bytes::Bytes;
 use futures_channel::oneshot;
+use protocol::proto::admin::request::Kind;
+use protocol::proto::client::Member;
+use protocol::{Request, Response};
 use raft::NodeId;
-use replica::internal::Maintainer;
-use replica::internal::access::Requester;
-use replica::internal::runtime::Runtime;
-use replica::internal::service::Service;
+use replica::maintenance::Maintainer;
+use replica::serving::access::Requester;
+use replica::serving::runtime::Runtime;
+use replica::serving::service::Service;
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
-use transport::proto::admin::request::Kind;
-use transport::proto::client::Member;
-use transport::{Request, Response};
 
 /// How long work on another thread takes.
 const WORK_TIME: (Duration, Duration) = (Duration::from_micros(5), Duration::from_millis(20));

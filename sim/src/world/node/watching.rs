@@ -11,17 +11,18 @@ use bytes::Bytes;
 use futures_channel::oneshot;
 use futures_util::FutureExt;
 use futures_util::future::Shared;
-use protocol::internal::sharing::{Reservation, Resource};
-use replica::internal::Maintainer;
-use replica::internal::gate::{Api, Caller, Intent, Principal, Refusal};
-use replica::internal::requests::Refused;
-use replica::internal::runtime::Runtime;
-use replica::internal::watch::{GatheredPart, Progress, StreamProgress, WatchHost, WatchHub, WatchSink};
+use protocol::proto::client as wire;
+use protocol::sharing::{Reservation, Resource};
+use replica::gate::{Api, Caller, Intent, Principal};
+use replica::maintenance::Maintainer;
+use replica::serving::refusal::Refusal;
+use replica::serving::requests::Refused;
+use replica::serving::runtime::Runtime;
+use replica::serving::watch::{GatheredPart, Progress, StreamProgress, WatchHost, WatchHub, WatchSink};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use transport::proto::client as wire;
 
 /// How long a client takes for a batch.
 const CONSUMER_TIME: (Duration, Duration) = (Duration::from_micros(5), Duration::from_millis(20));

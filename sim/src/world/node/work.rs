@@ -7,10 +7,10 @@ use crate::world::node::engine::SimEngine;
 use crate::world::node::{LogJob, LogWork, Node, Process, StateJob, run_bounds};
 use crate::world::{InProcess, World};
 use raft::{FetchSnapshot, InstallSnapshot, Load};
-use replica::internal::data_loss::{DamageNote, Loss};
-use replica::internal::driver::{ApplyEntries, ApplyJob, Input, StateFacts};
-use replica::internal::failure::NodeFailure;
-use replica::internal::log_worker;
+use replica::consensus::driver::{ApplyEntries, ApplyJob, Input, StateFacts};
+use replica::consensus::log_worker;
+use replica::errors::failure::NodeFailure;
+use replica::startup::data_loss::{DamageNote, Loss};
 use std::sync::Arc;
 use std::time::Duration;
 use storage::state::StateMachine;
@@ -183,7 +183,7 @@ impl World {
         let process = process.as_mut().expect("events of earlier generations are dropped");
         if let Err(source) = process.intent.begin(install.position) {
             let path = process.intent.path();
-            return Err(NodeFailure::Install(replica::internal::failure::InstallError::Intent { path, source }));
+            return Err(NodeFailure::Install(replica::errors::failure::InstallError::Intent { path, source }));
         }
         let received = process.received.take().expect("the core installs only a received snapshot");
         let mut machine = StateMachine::open_existing(received.clone()).map_err(NodeFailure::State)?;
@@ -191,7 +191,7 @@ impl World {
         machine.set_thresholds(self.settings.thresholds);
         machine
             .hold_format(*format_max)
-            .map_err(|error| NodeFailure::Install(replica::internal::failure::InstallError::Format(error)))?;
+            .map_err(|error| NodeFailure::Install(replica::errors::failure::InstallError::Format(error)))?;
         assert_eq!(
             machine.applied(),
             install.position,

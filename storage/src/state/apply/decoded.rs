@@ -31,7 +31,6 @@ pub(crate) struct DecodedRun<'a> {
 
 impl RocksEngine {
     /// Begins to read the rows that these entries will replace once they are committed. Does not block.
-    #[doc(hidden)]
     pub fn prepare_for(&self, entries: &[Entry]) {
         // An entry that cannot be decoded is reported when it is applied.
         self.announce(|| DecodedRun::decode(entries, STATE_FORMAT).map(|run| run.keys()).unwrap_or_default());

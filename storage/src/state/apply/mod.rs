@@ -92,7 +92,6 @@ const LOAD_BATCH_KEYS: usize = 16;
 
 /// Limits on a run's memory. They affect neither the rows, nor the outcomes, nor the hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RunBounds {
     /// The maximum bytes of loaded records that stay in memory. Other records are read again when
     /// needed.

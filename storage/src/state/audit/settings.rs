@@ -11,7 +11,6 @@ use raft::{Membership, NodeId};
 
 /// The cluster-wide audit settings, which are stored in the membership's context.
 #[derive(Clone, PartialEq, Eq, Message)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct AuditSettings {
     /// The time between checkpoints while there are writes. Missing while auditing is off.
     #[prost(uint64, optional, tag = "1")]

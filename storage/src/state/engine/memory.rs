@@ -26,10 +26,6 @@ pub struct MemoryEngine {
     content: Arc<Mutex<Content>>,
 }
 
-// Released versions have these traits, which the locks of parking_lot would remove.
-impl std::panic::RefUnwindSafe for MemoryEngine {}
-impl std::panic::UnwindSafe for MemoryEngine {}
-
 #[derive(Debug, Default)]
 struct Content {
     written: Arc<Image>,

@@ -31,7 +31,6 @@ pub(super) const SHARED_BYTES_MIN: usize = 1 << 10;
 /// The tables. [`content_hash`](super::StateReader::content_hash) reads them in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Table {
     /// Metadata about the state as a whole: format, cluster, position and membership.
     Meta = 0,
@@ -115,14 +114,12 @@ pub trait Batch {
 
     /// Like [`put`](Batch::put), but the engine may keep `value` instead of copying it. A value of
     /// 1 KiB or more must not be part of a much larger allocation.
-    #[doc(hidden)]
     fn put_shared(&mut self, table: Table, key: &[u8], value: Bytes) {
         self.put(table, key, &value);
     }
 
     /// Declares that the key of the last put did not exist before that put. If the key is deleted
     /// soon, the engine then needs no tombstone.
-    #[doc(hidden)]
     fn mark_created(&mut self) {}
 }
 
@@ -194,7 +191,6 @@ pub trait Cursor {
 
 /// An engine operation failed. After a failed write or flush, do not use the engine any more.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum EngineError {
     /// RocksDB reported a failure.
     #[error("RocksDB cannot {operation} in {}: {source}", directory.display())]

@@ -36,9 +36,6 @@ struct Shared {
     flushed: Mutex<Option<(f64, Instant)>>,
 }
 
-// The public type `RocksEngine` has this trait, which the locks of parking_lot would remove.
-impl std::panic::RefUnwindSafe for Shared {}
-
 impl Throttle {
     /// Zero turns throttling off.
     pub(in crate::state) fn set(&self, sleep_factor: u32) {

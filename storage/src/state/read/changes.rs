@@ -25,7 +25,6 @@ use bytes::Bytes;
 
 /// The change of one key in one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Change {
     /// The revision.
     pub revision: u64,
@@ -49,7 +48,6 @@ impl Change {
 
 /// How much of a change a caller wants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Interest {
     /// Nothing: the change is left out.
     Nothing,
@@ -61,7 +59,6 @@ pub enum Interest {
 
 /// A position before one change of a revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ChangePosition {
     /// The revision.
     pub revision: u64,
@@ -79,7 +76,6 @@ impl ChangePosition {
 
 /// How much to read at a time, in bytes of keys and values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct PartBounds {
     /// A part ends between two revisions once it has this much.
     pub bytes: usize,
@@ -89,7 +85,6 @@ pub struct PartBounds {
 
 /// Whole revisions, or a piece of one.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Changes {
     /// The wanted changes, in order.
     pub changes: Vec<Change>,
@@ -291,9 +286,10 @@ impl<E: Engine> StateReader<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::format::STATE_FORMAT;
     use crate::payload::{BatchEncoder, Command, KeyRange, Put, RangeLimits};
     use crate::state::tables::meta::ClusterMeta;
-    use crate::state::{Bootstrap, MemoryEngine, STATE_FORMAT, StateMachine};
+    use crate::state::{Bootstrap, MemoryEngine, StateMachine};
     use raft::{Entry, EntryKind, LogIndex, Membership, Term};
 
     const BOUNDS: PartBounds = PartBounds { bytes: 1 << 20, revision_bytes: 1 << 20 };

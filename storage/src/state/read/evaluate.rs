@@ -27,7 +27,6 @@ const ATTEMPTS: usize = 3;
 
 /// Why a read-only transaction was not evaluated.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum EvaluationError {
     /// A range could not be read.
     #[error(transparent)]

@@ -125,7 +125,6 @@ impl<E: Engine> StateReader<E> {
     ///
     /// # Panics
     /// If `last` is before `first`.
-    #[doc(hidden)]
     pub fn gather_changes(
         &self,
         first: u64,
@@ -148,7 +147,6 @@ impl<E: Engine> StateReader<E> {
 
     /// Whether the changes that wait for [`gather_changes`](StateReader::gather_changes) fill half
     /// of their queue. The writer should then give that caller time to catch up.
-    #[doc(hidden)]
     pub fn is_gathering_behind(&self) -> bool {
         let queue = self.handover().0.lock();
         queue.bytes > queue.bytes_max / 2

@@ -46,7 +46,6 @@ impl HistorySize {
 
 impl StateReader<RocksEngine> {
     /// Estimates the size of the history from the indexes of the files.
-    #[doc(hidden)]
     pub fn history_size(&self) -> Result<HistorySize, StateError> {
         let database = self.engine().database();
         let flushed = progress(self.engine().load_durable(Table::Meta, meta::PROGRESS)?.as_ref())?.revision;

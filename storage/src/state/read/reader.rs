@@ -85,7 +85,6 @@ struct Shared<E> {
 
 /// The result of [`StateReader::lease_with_keys`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LeaseWithKeys {
     /// The newest revision at the time of the read.
     pub revision: u64,
@@ -147,7 +146,6 @@ impl<E: Engine> StateReader<E> {
 
     /// Calls `read` with the figures that quotas and shared limits count. They may be ahead of the published
     /// revision. The state machine waits meanwhile.
-    #[doc(hidden)]
     pub fn with_usage<T>(&self, read: impl FnOnce(&Usage) -> T) -> T {
         read(&self.shared.usage.lock())
     }
@@ -159,14 +157,12 @@ impl<E: Engine> StateReader<E> {
     }
 
     /// Whether the latest entries that the state machine has begun to apply include a very large delete.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_deleting_many(&self) -> bool {
         self.shared.is_deleting_many.load(Ordering::Relaxed)
     }
 
     /// Clears the flag of [`is_deleting_many`](StateReader::is_deleting_many) after the entries were applied.
-    #[doc(hidden)]
     pub fn end_deleting_many(&self) {
         self.shared.is_deleting_many.store(false, Ordering::Relaxed);
     }
@@ -237,21 +233,18 @@ impl<E: Engine> StateReader<E> {
 
     /// The revision at which a migration has copied the keys, or zero. The copy has replaced the
     /// values of earlier revisions without keeping them, even for a reader that has pinned them.
-    #[doc(hidden)]
     #[must_use]
     pub fn copied_revision(&self) -> u64 {
         self.shared.copied_revision.load(Ordering::Acquire)
     }
 
     /// The alarms and the migration.
-    #[doc(hidden)]
     #[must_use]
     pub fn restrictions(&self) -> Arc<Restrictions> {
         self.shared.restrictions.read().clone()
     }
 
     /// Whether a migration is unfinished.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_migrating(&self) -> bool {
         self.shared.is_migrating.load(Ordering::Acquire)
@@ -262,7 +255,6 @@ impl<E: Engine> StateReader<E> {
     ///
     /// # Errors
     /// [`ReadError::Compacted`] with the first revision whose changes are complete.
-    #[doc(hidden)]
     pub fn check_not_copied(&self, requested: u64) -> Result<(), ReadError> {
         let copied = self.shared.last_missing_changes.load(Ordering::Acquire);
         // Revision 1 never has changes.
@@ -326,7 +318,6 @@ impl<E: Engine> StateReader<E> {
 
     /// Whether a lease does not exist in a state before this entry. If `may_assign_ids`, it must also be certain that
     /// the entries in between do not choose its ID for a new lease.
-    #[doc(hidden)]
     pub fn lacks_lease_before(&self, id: u64, entry: LogIndex, may_assign_ids: bool) -> Result<bool, ReadError> {
         let snapshot = self.engine().snapshot();
         let applied = progress(snapshot.load(Table::Meta, meta::PROGRESS)?.as_ref())?.applied.index;
@@ -389,7 +380,6 @@ impl<E: Engine> StateReader<E> {
     ///
     /// `None` only means that this state does not have the response yet, has discarded it, or
     /// stores it for another user. Without access control, the user is ignored.
-    #[doc(hidden)]
     pub fn stored_response(&self, call: SessionCall, user: Option<&str>) -> Result<Option<(u64, Outcome)>, ReadError> {
         // No user has an empty name, so a missing user matches no owner.
         let owner = self.is_guarded().then(|| user.unwrap_or_default());
@@ -595,7 +585,6 @@ impl StateReader<RocksEngine> {
     }
 
     /// Returns the size of the blocks in the database's cache.
-    #[doc(hidden)]
     #[must_use]
     pub fn block_cache_bytes(&self) -> u64 {
         self.engine().block_cache_bytes()

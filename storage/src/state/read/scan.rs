@@ -35,7 +35,6 @@ const PART_BYTES: usize = 1 << 20;
 
 /// Options of a scan.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct ScanOptions {
     /// The first key, inclusive.
     pub start: Bytes,

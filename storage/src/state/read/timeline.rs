@@ -30,7 +30,6 @@ pub struct Timeline<S> {
 
 /// The revisions that may have been the newest at some time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct RevisionAt {
     /// The last revision that was certainly written by then, unless that is not readable.
     pub certain: Option<u64>,
@@ -42,7 +41,6 @@ pub struct RevisionAt {
 
 /// The start of a timeline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct OldestTime {
     /// The first time that has a readable revision.
     pub time_ms: u64,
@@ -55,13 +53,11 @@ impl<E: Engine> StateReader<E> {
     ///
     /// # Errors
     /// Fails if the rows cannot be read, as do the methods of the result.
-    #[doc(hidden)]
     pub fn timeline(&self) -> Result<Timeline<E::Snapshot<'_>>, ReadError> {
         self.disputed_timeline(0)
     }
 
     /// Like [`timeline`](Self::timeline), for a caller whose clock differs from the leader's by this much.
-    #[doc(hidden)]
     pub fn disputed_timeline(&self, by_ms: u64) -> Result<Timeline<E::Snapshot<'_>>, ReadError> {
         let restrictions = self.restrictions();
         let snapshot = self.engine().snapshot();

@@ -23,7 +23,6 @@ use std::path::Path;
 
 /// A summary of a checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct Summary {
     /// The newest revision.
     pub revision: u64,
@@ -81,7 +80,6 @@ fn count(engine: &RocksEngine, table: Table, prefix: &[u8]) -> Result<u64, State
 
 /// The parameters with which a state continues after a restore or a recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct NewStart {
     /// The cluster's name.
     pub cluster: String,
@@ -154,7 +152,6 @@ impl<E: Engine> StateMachine<E> {
 
 impl StateReader<RocksEngine> {
     /// Rewrites the files without the compacted history, at full speed. Nothing else may use the state meanwhile.
-    #[doc(hidden)]
     pub fn drop_compacted(&self) -> Result<(), StateError> {
         self.flush(true)?;
         if self.compacted_revision() == 0 {

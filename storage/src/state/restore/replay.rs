@@ -14,7 +14,6 @@ use std::sync::Arc;
 
 /// Where a replay ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum Stop {
     /// After the last entry.
     End,
@@ -26,7 +25,6 @@ pub enum Stop {
 
 /// The reason why a replay cannot reach exactly the state that was asked for.
 #[derive(Debug, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum ReplayError {
     /// An entry is out of order.
     #[error("entry {0} does not continue the backup")]

@@ -64,7 +64,6 @@ struct Granted {
 
 /// A kind of access to keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Right {
     /// Reading keys, comparing them, and getting their previous values.
     Read,
@@ -74,7 +73,6 @@ pub enum Right {
 
 /// The reason why permission was denied.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum Denied {
     /// The user does not exist.
     #[error("there is no user `{user}`")]

@@ -30,7 +30,6 @@ pub struct CutOver {
 ///            Abandoned ←
 /// ```
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum CutOverStage {
     /// The migration has had no attempt.
     #[default]

@@ -76,7 +76,6 @@ impl RecordHeader {
 
 /// Why stored bytes cannot be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum LayoutError {
     /// Shorter than the fixed part.
     #[error("the data is too short ({bytes} bytes)")]
@@ -218,7 +217,6 @@ pub(crate) fn split_change(value: &[u8]) -> Result<(ChangeKind, &[u8]), LayoutEr
 
 /// A key with its value at some revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct KeyValue {
     /// The key.
     pub key: Bytes,

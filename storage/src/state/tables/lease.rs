@@ -56,7 +56,6 @@ const FLAG_SINGLE_KEY: u8 = 1 << 0;
 
 /// A lease, as of the newest published revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct LeaseStatus {
     /// The lease ID.
     pub id: u64,

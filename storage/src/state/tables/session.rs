@@ -225,7 +225,6 @@ pub(crate) fn kept_answer<S: Snapshot>(
 
 /// Limits on the responses of all sessions together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct ResponseLimits {
     /// From this number of responses on, a session gets only `reserved` responses.
     pub responses_max: usize,

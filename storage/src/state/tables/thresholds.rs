@@ -4,7 +4,6 @@ use super::session::ResponseLimits;
 
 /// The simulator shrinks these thresholds, because it has only a few keys. A server uses the defaults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct Thresholds {
     /// A read at an old revision looks up the keys that have changed since, unless there were more
     /// changes than this.

@@ -10,7 +10,6 @@ use crate::wal::factory::Successor;
 
 /// The steps of a purge, in order. A compaction of all entries that were written before them completes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum PurgeStep {
     /// Removes the spare files, and begins to create a new segment in the background.
     Prepare,

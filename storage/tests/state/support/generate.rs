@@ -4,7 +4,7 @@
 use super::{NO_LIMITS, batch_entry, raise_format};
 use proptest::prelude::*;
 use raft::Entry;
-use raftkv_storage::internal::{
+use raftkv_storage::payload::{
     Command, Compare, CompareTarget, Condition, EncodedCommand, KeyRange, LeaseBinding, LeaseLimits, Operation, Put,
     RangeLimits, RangeRead, Relation, SessionCall, SortBy, Transaction,
 };

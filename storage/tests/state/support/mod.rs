@@ -7,13 +7,11 @@ pub(crate) mod observed;
 
 use bytes::Bytes;
 use raft::{Entry, EntryKind, LogIndex, Membership, NodeId, Term};
-use raftkv_storage::internal::{
-    AppliedEntry, BatchEncoder, Command, Condition, EncodedCommand, KeyRange, LeaseBinding, Outcome, Put, RangeLimits,
-    SessionCall,
+use raftkv_storage::format::{STATE_FORMAT, STATE_FORMAT_OLDEST};
+use raftkv_storage::payload::{
+    BatchEncoder, Command, Condition, EncodedCommand, KeyRange, LeaseBinding, Put, RangeLimits, SessionCall,
 };
-use raftkv_storage::state::{
-    Bootstrap, Engine, RocksEngine, RocksOptions, STATE_FORMAT, STATE_FORMAT_OLDEST, StateMachine,
-};
+use raftkv_storage::state::{AppliedEntry, Bootstrap, Engine, Outcome, RocksEngine, RocksOptions, StateMachine};
 use std::path::Path;
 use std::time::{Duration, Instant};
 

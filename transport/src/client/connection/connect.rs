@@ -13,8 +13,8 @@ use bytes::BytesMut;
 use pki::Role;
 use prost::Message as _;
 use protocol::Request;
-use protocol::internal::replica::ClientHello;
 use protocol::proto::client as wire;
+use protocol::proto::replica::ClientHello;
 use quinn::Connection;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -49,7 +49,6 @@ impl ClientConnection {
     ///
     /// # Errors
     /// The same as for `connect`.
-    #[doc(hidden)]
     pub async fn connect_and_send(
         address: &str,
         credentials: &Credentials,
@@ -78,7 +77,6 @@ impl ClientConnection {
     ///
     /// # Errors
     /// The same as for [`connect`](ClientConnection::connect).
-    #[doc(hidden)]
     pub async fn connect_through(
         &self,
         address: &str,
@@ -95,7 +93,6 @@ impl ClientConnection {
     }
 
     /// Connects to the client port or the peer port of a node.
-    #[doc(hidden)]
     pub async fn connect_to_port(
         port: Protocol,
         order: PathOrder,

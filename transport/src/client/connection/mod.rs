@@ -70,7 +70,6 @@ const REQUEST_BYTES_MAX: usize = 64 << 20;
 
 /// Why a scan failed.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum ScanError {
     /// The node responded with an error.
     #[error("{}", .0.message)]
@@ -175,7 +174,6 @@ impl State {
 
 impl ClientConnection {
     /// Whether the connection uses another path than the first in `order`.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_fallback(&self, order: PathOrder) -> bool {
         self.path.is_tunnel() != order.prefers_tcp()
@@ -214,11 +212,10 @@ impl ClientConnection {
     ///
     /// # Errors
     /// The same as for `call_within`.
-    #[doc(hidden)]
     pub async fn call_on_behalf(
         &self,
         user: Option<&str>,
-        caller: Option<&protocol::internal::Source>,
+        caller: Option<&protocol::sharing::Source>,
         request: &Request,
         given_up: impl Future<Output = Duration>,
     ) -> Result<Response, CallError> {
@@ -298,7 +295,6 @@ impl ClientConnection {
     /// Waits until a response is overdue: until `due`, plus the time that large requests and replies
     /// spend on the link, but not beyond `deadline`. A transfer that is too slow to end before
     /// `deadline` adds no time, so that the caller can try another node. Returns when the response was due.
-    #[doc(hidden)]
     pub async fn overdue(&self, due: tokio::time::Instant, deadline: tokio::time::Instant) -> tokio::time::Instant {
         self.inner.transfers.overdue(due, deadline).await
     }
@@ -345,7 +341,6 @@ impl ClientConnection {
     ///
     /// # Errors
     /// When the node refuses it, or the connection ends.
-    #[doc(hidden)]
     pub async fn maintain(&self, request: &impl prost::Message) -> Result<Bytes, AdminError> {
         let (send, receive) = self.inner.connection.open_bi().await.map_err(admin::broken)?;
         admin::exchange(send, FrameReader::new(receive), request).await
@@ -394,7 +389,6 @@ impl ClientConnection {
     }
 
     /// Returns whether the connection uses TCP or a relay.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_tunnelled(&self) -> bool {
         self.path.is_tunnel()

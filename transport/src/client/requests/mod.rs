@@ -18,11 +18,10 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::{Mutex, MutexGuard};
 use pki::{Identity, Role};
 use prost::Message as _;
-use protocol::internal::Source;
-use protocol::internal::replica::ForwardedRequest;
-use protocol::internal::sharing::{Account, Reservation, Resource};
 use protocol::proto::client as wire;
 use protocol::proto::client::ErrorCode;
+use protocol::proto::replica::ForwardedRequest;
+use protocol::sharing::{Account, Reservation, Resource, Source};
 use protocol::{Request, Response};
 use quinn::{Connection, SendStream};
 use std::future::poll_fn;
@@ -524,10 +523,6 @@ pub struct Responder {
 /// Tells whether a client still waits for a reply.
 pub struct Interest(Arc<Replies>);
 
-// Released versions have these traits, which the locks of parking_lot would remove.
-impl std::panic::RefUnwindSafe for Interest {}
-impl std::panic::UnwindSafe for Interest {}
-
 impl Interest {
     /// Returns whether the client can still receive the reply.
     #[must_use]
@@ -544,7 +539,6 @@ impl Responder {
     }
 
     /// Returns the connection of the request.
-    #[doc(hidden)]
     #[must_use]
     pub fn source(&self) -> &Arc<Source> {
         self.forwarded_for.as_ref().unwrap_or(&self.connection.source)
@@ -556,7 +550,6 @@ impl Responder {
     }
 
     /// Like [`answer`](Responder::answer), and keeps the reply's reserved memory until it has been written.
-    #[doc(hidden)]
     pub fn answer_holding(mut self, response: Response, memory: Box<dyn Send>) {
         self.put(response, Some(memory));
     }
@@ -743,7 +736,6 @@ pub struct ScanResponder {
 
 impl ScanResponder {
     /// Returns the connection of the scan.
-    #[doc(hidden)]
     #[must_use]
     pub fn source(&self) -> &Arc<Source> {
         &self.source

@@ -10,10 +10,10 @@ use crate::quic::dial::HELLO_BYTES_MAX;
 use crate::quic::frame::{Envelope, FrameError, FrameReader, put_frame};
 use bytes::BytesMut;
 use prost::Message as _;
-use protocol::internal::maintenance::{MaintenanceRequest, REQUEST_BYTES_MAX};
-use protocol::internal::sharing::Resource;
+use protocol::maintenance::{MaintenanceRequest, REQUEST_BYTES_MAX};
 use protocol::proto::client as wire;
 use protocol::proto::client::ErrorCode;
+use protocol::sharing::Resource;
 use quinn::{Connection, RecvStream, SendStream};
 use std::sync::Arc;
 

@@ -20,7 +20,7 @@ use crate::quic::path::{Path as NetworkPath, PathOrder, udp_or_tcp};
 use crate::quic::tls::{Credentials, Protocol};
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
-use protocol::internal::operations::Settings;
+use protocol::proto::operations::Settings;
 use protocol::proto::peer as wire;
 use quinn::Connection;
 use raft::{LogPosition, NodeId};
@@ -33,7 +33,6 @@ use std::time::{Duration, Instant};
 
 /// Configuration of a fetch.
 #[derive(Debug, Clone)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct FetchConfig {
     /// This node's certificate and key.
     pub credentials: Credentials,
@@ -53,7 +52,6 @@ pub struct FetchConfig {
 
 /// A snapshot that is complete, verified and durable in the directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct FetchedSnapshot {
     /// The last log entry that it includes.
     pub position: LogPosition,
@@ -67,7 +65,6 @@ pub struct FetchedSnapshot {
 
 /// Why a snapshot could not be fetched. Received data stays in the directory.
 #[derive(Debug, thiserror::Error)]
-#[expect(clippy::exhaustive_enums, reason = "released")]
 pub enum FetchError {
     /// No connection could be established.
     #[error(transparent)]
@@ -153,14 +150,12 @@ impl SnapshotClient {
 
     /// Sends these settings in addition to their digest, so that the files of the two nodes may differ in
     /// a setting that the cluster overrides.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_settings(self, settings: Settings) -> SnapshotClient {
         SnapshotClient { settings: Some(settings), ..self }
     }
 
     /// Chooses the paths on which snapshots are fetched.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_paths(self, order: PathOrder) -> SnapshotClient {
         SnapshotClient { order, ..self }
@@ -183,7 +178,6 @@ impl SnapshotClient {
 
     /// Like [`SnapshotClient::fetch`], but fails once `abandoned` is ready. Unlike dropping the future, this leaves no
     /// write to `directory` in progress.
-    #[doc(hidden)]
     pub async fn fetch_until(
         &self,
         peer: NodeId,
@@ -232,7 +226,7 @@ impl SnapshotClient {
             address: String::new(),
             agent: self.config.agent.clone(),
         };
-        let remotes = crate::internal::look_up(address).await?;
+        let remotes = crate::look_up(address).await?;
         let attempt = |remote| self.dial_address(peer, address, remote, &hello);
         Ok(dial::race_addresses(address, &remotes, TimeLimit::new(self.config.timeout), attempt).await?)
     }

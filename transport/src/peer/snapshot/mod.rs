@@ -31,7 +31,6 @@ pub(crate) const PIECE_BYTES: usize = 256 << 10;
 
 /// One file of a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct SnapshotFile {
     /// Its name in the directory: letters, digits, `-`, `_` and `.`, and not only dots.
     pub name: String,
@@ -43,7 +42,6 @@ pub struct SnapshotFile {
 
 /// A snapshot that is kept for a transfer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct OpenSnapshot {
     /// The last log entry that it includes.
     pub position: LogPosition,

@@ -41,7 +41,6 @@ pub async fn end_tunnels() {
 
 /// The paths that a dial tries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum PathOrder {
     /// UDP, and then a tunnel to the TCP port with the same number.
     UdpFirst,

@@ -21,7 +21,7 @@ use crate::own_keys::RESERVED;
 use crate::process::interrupt;
 use bytes::{BufMut, Bytes, BytesMut};
 use clap::{Args, Subcommand};
-use client::internal::own_keys::is_own_key;
+use client::kv::own_keys::is_own_key;
 use client::{CONNECTIONS_MAX, Client, Error, Get, Level, MemberStatus, Put};
 use humantime::format_duration;
 use load::{Meter, Window};

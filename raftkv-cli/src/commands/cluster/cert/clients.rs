@@ -5,14 +5,14 @@ use crate::connection::globals::{Format, Globals};
 use crate::failure::{Code, Failure, concise};
 use crate::output::{Output, print_stderr, printable, table, write_table};
 use clap::Args;
-use client::internal::admin::control::Revocation;
-use client::internal::admin::control::request::Kind::Revoke;
-use client::internal::admin::operations::request::Kind;
-use client::internal::admin::operations::{ClientCertificate as Seen, ClientCertificates, Empty};
-use client::internal::formats::{date, unix_seconds};
-use client::internal::revocation::{ClientCertificate, ID_DIGITS, OF_DELETED_USER, OF_KEY, OF_USER, of_clients};
 use client::{Client, Error};
 use futures_util::future::join_all;
+use pki::revocation::{ClientCertificate, ID_DIGITS, OF_DELETED_USER, OF_KEY, OF_USER, of_clients};
+use protocol::formats::{date, unix_seconds};
+use protocol::proto::control::Revocation;
+use protocol::proto::control::request::Kind::Revoke;
+use protocol::proto::operations::request::Kind;
+use protocol::proto::operations::{ClientCertificate as Seen, ClientCertificates, Empty};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde_json::json;
@@ -171,7 +171,7 @@ async fn check_user(client: &Client, name: &str) -> Result<(), Failure> {
 }
 
 fn read(path: &Path) -> Result<ClientCertificate, Failure> {
-    let bytes = client::internal::small_file::read(path).map_err(|cause| Failure::named_file(path, &cause))?;
+    let bytes = pki::small_file::read(path).map_err(|cause| Failure::named_file(path, &cause))?;
     let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes);
     let mut ders: Vec<CertificateDer<'_>> = CertificateDer::pem_slice_iter(text).flatten().collect();
     if ders.is_empty() {

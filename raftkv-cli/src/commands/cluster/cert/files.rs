@@ -4,10 +4,10 @@
 use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
-use client::internal::atomic_file::replace;
-use client::internal::authority_directory::AuthorityDirectory;
-use client::internal::formats::{date, unix_seconds};
-use client::internal::renewal::{Authority, Certificate, Holder, LEAF_VALIDITY, PrivateKey, Validity};
+use pki::atomic_file::replace;
+use pki::authority_directory::AuthorityDirectory;
+use pki::{Authority, Certificate, Holder, LEAF_VALIDITY, PrivateKey, Validity};
+use protocol::formats::{date, unix_seconds};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -161,7 +161,7 @@ pub(super) fn has_expired(authority: &Authority) -> bool {
 }
 
 fn read(path: &Path) -> Result<String, Failure> {
-    let bytes = client::internal::small_file::read(path).map_err(|cause| Failure::named_file(path, &cause))?;
+    let bytes = pki::small_file::read(path).map_err(|cause| Failure::named_file(path, &cause))?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 

@@ -11,13 +11,14 @@ use crate::connection::{connect, settings};
 use crate::failure::Failure;
 use crate::output::{Output, print_stderr, table, write_table};
 use clap::{Args, Subcommand};
-use client::internal::authority_directory::AuthorityDirectory;
-use client::internal::formats::date;
-use client::internal::renewal::{Renewal, lifetime};
 use nodes::Nodes;
+use pki::authority_directory::AuthorityDirectory;
+use pki::lifetime;
+use protocol::formats::date;
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
+use transport::Renewal;
 
 /// The subcommands of `cert`.
 #[derive(Debug, Subcommand)]

@@ -4,9 +4,10 @@ use crate::connection::connect;
 use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure, concise};
 use crate::output::print_stderr;
-use client::internal::renewal::{Authority, Certificate, LEAF_VALIDITY, Renewal, Validity};
 use client::{Client, Credentials, Error, MemberStatus};
+use pki::{Authority, Certificate, LEAF_VALIDITY, Validity};
 use std::time::Duration;
+use transport::Renewal;
 
 /// The lifetime of this command's temporary client certificate. A node rejects the certificate if
 /// the clocks differ by more than this, so the command changes nothing if the clock is wrong.

@@ -11,8 +11,9 @@ use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
 use crate::quoting::quoted;
 use clap::Args;
-use client::internal::authority_directory::AuthorityDirectory;
-use client::internal::renewal::{Algorithm, Certificate, Renewal};
+use pki::authority_directory::AuthorityDirectory;
+use pki::{Algorithm, Certificate};
+use transport::Renewal;
 
 /// Replace the CA while the cluster keeps serving requests
 ///

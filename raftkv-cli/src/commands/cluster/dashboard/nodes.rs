@@ -209,7 +209,7 @@ impl Nodes {
         let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the connection timed out");
         // A slow lookup must not use up the time for connecting.
         let address = format!("{}:{}", api.host(), api.port_u16().unwrap_or(443));
-        let remotes = client::internal::look_up(&address).await.map_err(io::Error::other)?;
+        let remotes = transport::look_up(&address).await.map_err(io::Error::other)?;
         let connection = timeout(CONNECT_TIMEOUT, self.connect(api, &remotes)).await.map_err(late)??;
         self.connections.lock().await.insert(api.clone(), connection.clone());
         Ok(connection)

@@ -3,8 +3,9 @@
 use crate::commands::access::token::invite;
 use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
-use client::internal::invitation::{Invitation, InvitedMember, NO_JOIN_DURING_ROTATION};
+use client::admin::invitation::Invitation;
 use client::{Client, MemberEdit, NewMember};
+use pki::invitation::{InvitedMember, NO_JOIN_DURING_ROTATION};
 use std::time::Duration;
 
 /// Creates a join token, and prints the command to run on the new machine.

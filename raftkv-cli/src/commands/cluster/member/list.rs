@@ -6,7 +6,7 @@ use crate::connection::globals::Globals;
 use crate::failure::Failure;
 use crate::output::{Output, table, write_table};
 use client::Member;
-use client::internal::admin::operations::Settings;
+use protocol::proto::operations::Settings;
 use serde_json::json;
 use std::io::{self, Write};
 

@@ -78,9 +78,7 @@ fn resolve_member(members: Vec<Member>, given: &str) -> Result<Member, Failure> 
 
 /// Returns the certificates and the clock of one member, or `None` if the member runs an older
 /// version that does not report them.
-async fn certificates(
-    client: &client::Client,
-) -> Result<Option<client::internal::admin::messages::CertificateStatus>, Failure> {
+async fn certificates(client: &client::Client) -> Result<Option<protocol::proto::admin::CertificateStatus>, Failure> {
     let status = client.status().await?;
     let Some(own) = status.members.iter().find(|member| member.id == status.node) else { return Ok(None) };
     Ok(client.certificates_at(&own.client_address).await.ok())

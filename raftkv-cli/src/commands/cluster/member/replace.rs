@@ -16,8 +16,8 @@ use crate::options::{self};
 use crate::output::print_stderr;
 use crate::quoting::quoted;
 use clap::Args;
-use client::internal::invitation::InvitedMember;
 use client::{Client, Member, MemberChange, MemberEdit, NewMember, Quorum, check_absent};
+use pki::invitation::InvitedMember;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -230,7 +230,7 @@ async fn settled_members(client: &Client) -> Result<Vec<Member>, Failure> {
         return Err(error.into());
     }
     // A linearizable read brings the node that serves the next request up to date.
-    client.get(client::internal::invitation::KEYS).await?;
+    client.get(pki::invitation::KEYS).await?;
     Ok(client.member_list().await?)
 }
 

@@ -8,9 +8,10 @@ use crate::failure::{Code, Failure};
 use crate::output::{print_result, print_stderr};
 use crate::quoting::quoted;
 use clap::{ArgGroup, Args};
-use client::internal::admin::control::{PriorityChange, request::Kind};
-use client::internal::settings::PRIORITY_MAX;
 use client::{Client, Error, Member};
+use protocol::proto::control::PriorityChange;
+use protocol::proto::control::request::Kind;
+use protocol::settings::PRIORITY_MAX;
 use serde_json::json;
 
 /// Change the addresses or the leader priority of a member

@@ -5,10 +5,10 @@ use super::title;
 use crate::connection::connect;
 use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
-use client::internal::admin::messages::{Certificate, CertificateStatus};
-use client::internal::formats::{date, expiry, unix_seconds};
-use client::internal::renewal::WARNING_PERIOD;
 use client::{Client, Error, MemberStatus};
+use pki::WARNING_PERIOD;
+use protocol::formats::{date, expiry, unix_seconds};
+use protocol::proto::admin::{Certificate, CertificateStatus};
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 

@@ -12,9 +12,9 @@ use crate::failure::{Code, Failure};
 use crate::output::{Output, human_bytes, print_stderr};
 use certificates::Expiry;
 use clap::Args;
-use client::internal::health::{Level, Verdict};
 use client::{MemberStatus, Status};
 use nodes::row;
+use protocol::health::{Level, Verdict};
 use serde_json::json;
 use std::io::{self, Write};
 use std::time::Duration;
@@ -265,8 +265,7 @@ mod tests {
 
     fn rendered(lines: &[MemberStatus], width: Option<usize>) -> String {
         let mut out = Vec::new();
-        print(&mut out, lines, &Expiry::default(), &client::internal::health::assess(&[], 0), Format::Table, width)
-            .unwrap();
+        print(&mut out, lines, &Expiry::default(), &protocol::health::assess(&[], 0), Format::Table, width).unwrap();
         String::from_utf8(out).unwrap()
     }
 

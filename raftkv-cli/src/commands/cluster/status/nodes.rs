@@ -3,7 +3,7 @@
 use super::is_under_repair;
 use crate::output::{PADDING, columns_of, human_bytes, printable, table, write_table};
 use client::MemberStatus;
-use client::internal::health::Verdict;
+use protocol::health::Verdict;
 use std::io::{self, Write};
 
 // The hash is the last column, because scripts that read `-o plain` count fields.

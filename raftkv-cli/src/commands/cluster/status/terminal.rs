@@ -5,8 +5,8 @@ use super::{nodes, verdict};
 use crate::output::{Output, escaped, wrapped_advice};
 use clap::builder::styling::{AnsiColor, Style};
 use client::MemberStatus;
-use client::internal::formats::wrapped;
-use client::internal::health::{Level, Verdict};
+use protocol::formats::wrapped;
+use protocol::health::{Level, Verdict};
 use std::io::{self, Write};
 
 /// What the terminal can show.

@@ -1,10 +1,10 @@
-//! Presents the verdict on a cluster's health, which [`client::internal::health`] computes.
+//! Presents the verdict on a cluster's health, which [`protocol::health`] computes.
 
 use crate::failure::{Code, Failure, concise};
 use crate::output::{printable, rough_duration};
-use client::internal::formats::{date, unix_seconds};
-use client::internal::health::{Kind, Level, Problem, Verdict, assess};
 use client::{Client, MemberStatus};
+use protocol::formats::{date, unix_seconds};
+use protocol::health::{Kind, Level, Problem, Verdict, assess};
 use std::time::{Duration, SystemTime};
 
 pub(super) const ADD_VOTERS: &str = "raftkv-cli member add NAME --token, until there are three voters";

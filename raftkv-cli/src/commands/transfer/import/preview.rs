@@ -5,7 +5,7 @@ use crate::connection::globals::{Format, Globals};
 use crate::failure::Failure;
 use crate::formats::import::{self, Options, Pair, Problem, Summary};
 use crate::output::{Output, print_stderr, printable, table, write_table};
-use client::internal::formats::{key_field, value_field};
+use protocol::formats::{key_field, value_field};
 use serde_json::{Value, json};
 use std::io::{self, Read, Write};
 

@@ -8,10 +8,10 @@ use super::members::{Answer, CALL_TIME_MAX, Members, RETRY_PAUSE, has_lost_conne
 use crate::etcd::connection::is_transient;
 use crate::etcd::{Etcd, OWN_PREFIX};
 use crate::failure::{Code, Failure};
-use client::internal::admin::control::Attempt;
 use etcd_api::etcdserverpb::alarm_request::AlarmAction;
 use etcd_api::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType, DeleteRangeRequest, DeleteRangeResponse};
 use futures_util::future::select_ok;
+use protocol::proto::control::Attempt;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::Status;

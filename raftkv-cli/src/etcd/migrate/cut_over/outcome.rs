@@ -4,8 +4,8 @@ use super::CutOver;
 use crate::etcd::migrate::destination::replaced;
 use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
-use client::internal::admin::control::{Attempt, Stage};
-use client::internal::migration::cut_over::{Cause, Outcome};
+use protocol::migration::cut_over::{Cause, Outcome};
+use protocol::proto::control::{Attempt, Stage};
 
 const RUN_AGAIN: &str = "run the command again";
 const ABORT: &str =

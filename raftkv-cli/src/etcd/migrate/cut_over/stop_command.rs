@@ -3,7 +3,7 @@
 use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
 use crate::process::interrupt;
-use client::internal::migration::cut_over::StopCommand;
+use protocol::migration::cut_over::StopCommand;
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::process::Stdio;

@@ -7,11 +7,11 @@ use crate::etcd::migrate::destination::Notes;
 use crate::etcd::migrate::{Goal, Plan, passwords, users};
 use crate::etcd::{Etcd, format_count, format_names, snapshot};
 use crate::failure::Failure;
-use client::internal::access_limits::{BYTES_MAX, NAME_BYTES_MAX, ROLE_PERMISSIONS_MAX, ROW_BYTES, USER_ROLES_MAX};
-use client::internal::admin::control::NodeSettings;
-use client::internal::migration::notes::COPIED;
-use client::internal::migration::passwords::FORMAT_WITH_BCRYPT;
 use client::{Client, Permission};
+use protocol::access_limits::{BYTES_MAX, NAME_BYTES_MAX, ROLE_PERMISSIONS_MAX, ROW_BYTES, USER_ROLES_MAX};
+use protocol::migration::notes::COPIED;
+use protocol::migration::passwords::FORMAT_WITH_BCRYPT;
+use protocol::proto::control::NodeSettings;
 
 /// An upper bound on the size of a stored password.
 const PASSWORD_BYTES: usize = 128;

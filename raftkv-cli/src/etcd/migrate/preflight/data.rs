@@ -8,7 +8,7 @@ use crate::failure::Failure;
 use crate::output::{human_bytes, printable};
 use bytes::Bytes;
 use client::Range;
-use client::internal::admin::control::NodeSettings;
+use protocol::proto::control::NodeSettings;
 use std::collections::HashMap;
 
 /// Reading more leases than this lengthens the pause noticeably.

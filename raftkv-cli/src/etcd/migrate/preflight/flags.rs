@@ -4,7 +4,7 @@ use super::configuration::{Configuration, Knowledge};
 use super::{Node, Preflight, names_of};
 use crate::etcd::Etcd;
 use crate::etcd::migrate::Plan;
-use client::internal::{revocation_list, small_file};
+use pki::{revocation_list, small_file};
 
 /// Flags that have no equivalent, each with its consequence.
 const UNSUPPORTED: [(&str, &str); 2] = [

@@ -20,11 +20,11 @@ use crate::etcd::Etcd;
 use crate::etcd::connection::is_denied;
 use crate::failure::Failure;
 use crate::output::printable;
-use client::internal::admin::control::{Attempt, NodeSettings, Phase, Source, Stage};
-use client::internal::migration::fence::{FENCE_OF_FORMAT_6, is_fence};
 use client::{Client, Error, Member, Range, Scan};
 use configuration::Configuration;
 use etcd_api::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType};
+use protocol::migration::fence::{FENCE_OF_FORMAT_6, is_fence};
+use protocol::proto::control::{Attempt, NodeSettings, Phase, Source, Stage};
 use serde::Serialize;
 
 /// The first format that records a cut-over.

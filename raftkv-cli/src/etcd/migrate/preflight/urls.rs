@@ -6,7 +6,7 @@ use super::{Node, Preflight};
 use crate::etcd::dial::Target;
 use crate::etcd::migrate::source::address_of;
 use crate::etcd::{Etcd, format_names};
-use client::internal::admin::control::{SourceMember, Successor};
+use protocol::proto::control::{SourceMember, Successor};
 use std::net::IpAddr;
 use tokio::net::lookup_host;
 

@@ -11,17 +11,17 @@ use super::EtcdApi;
 use super::errors::outcome_unknown;
 use crate::service::gate::Refusal;
 use etcd_api::etcdserverpb::ResponseHeader;
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
 use raft::LogIndex;
 use tonic::Status;
-use transport::proto::client as wire;
-use transport::{Request, Response};
 use wire::ErrorCode;
 
 /// Extracts the reply of the given kind from a response, or returns an error.
 macro_rules! reply {
     ($response:expr, $kind:ident) => {
         match $response {
-            Ok(transport::Response::$kind(reply)) => Ok(reply),
+            Ok(protocol::Response::$kind(reply)) => Ok(reply),
             Ok(_) => Err(tonic::Status::internal("the node's response does not match the request")),
             Err(refusal) => Err($crate::api::etcd::errors::status_of(refusal)),
         }

@@ -17,12 +17,12 @@ use etcd_api::etcdserverpb::{
     TxnRequest, TxnResponse,
 };
 use etcd_api::mvccpb::KeyValue;
-use protocol::internal::sharing::Reservation;
-use replica::internal::watch::WatchSink;
+use protocol::proto::client as wire;
+use protocol::sharing::Reservation;
+use replica::serving::watch::WatchSink;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tonic::Status;
-use transport::proto::client as wire;
 use wire::ErrorCode;
 
 /// The TTL in seconds of the lease that is granted when the caller provides none.

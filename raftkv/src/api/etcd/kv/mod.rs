@@ -13,8 +13,8 @@ use etcd_api::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
 };
 use etcd_api::mvccpb;
+use protocol::proto::client as wire;
 use tonic::Status;
-use transport::proto::client as wire;
 
 impl EtcdApi {
     pub(super) async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, Status> {
@@ -22,20 +22,20 @@ impl EtcdApi {
         let revision = request.revision;
         let revision = u64::try_from(revision).ok().filter(|revision| *revision > 0).ok_or_else(compacted)?;
         let compact = wire::CompactRequest { revision };
-        let reply = reply!(self.call(transport::Request::Compact(compact)).await, Compact)?;
+        let reply = reply!(self.call(protocol::Request::Compact(compact)).await, Compact)?;
         Ok(CompactionResponse { header: Some(self.applied(reply.header).await?) })
     }
 
     pub(super) async fn put_key(&self, request: PutRequest) -> Result<PutResponse, Status> {
         let put = put(request)?;
-        let reply = reply!(self.call(transport::Request::Put(put)).await, Put)?;
+        let reply = reply!(self.call(protocol::Request::Put(put)).await, Put)?;
         let header = Some(self.applied(reply.header).await?);
         Ok(PutResponse { header, prev_kv: reply.previous.map(key_value) })
     }
 
     pub(super) async fn delete_keys(&self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Status> {
         let delete = delete(request)?;
-        let reply = reply!(self.call(transport::Request::Delete(delete)).await, Delete)?;
+        let reply = reply!(self.call(protocol::Request::Delete(delete)).await, Delete)?;
         Ok(DeleteRangeResponse {
             header: Some(self.applied(reply.header).await?),
             deleted: signed(reply.deleted),

@@ -6,8 +6,8 @@
 //! count minus the number of keys on the previous page.
 
 use parking_lot::Mutex;
+use protocol::proto::client::KeyRange;
 use std::collections::VecDeque;
-use transport::proto::client::KeyRange;
 
 /// The maximum number of cached counts. A range whose count was evicted is counted again.
 const LISTS_MAX: usize = 256;

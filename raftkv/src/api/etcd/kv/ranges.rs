@@ -17,11 +17,11 @@ use etcd_api::etcdserverpb::range_request::{SortOrder, SortTarget};
 use etcd_api::etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse};
 use futures_util::stream::{StreamExt, TryStreamExt, iter, unfold};
 use prost::Message;
-use protocol::internal::sharing::keeping;
-use protocol::internal::successor;
-use replica::internal::requests::is_filtered;
+use protocol::kv::successor;
+use protocol::proto::client as wire;
+use protocol::sharing::keeping;
+use replica::serving::requests::is_filtered;
 use tonic::Status;
-use transport::proto::client as wire;
 
 /// The largest response that is encoded in one piece, unless it is a single key-value pair.
 const GATHERED_BYTES_MAX: usize = 4 << 20;
@@ -108,7 +108,7 @@ impl EtcdApi {
 
     async fn measure(&self, scan: &wire::ScanRequest) -> Result<Measured, Status> {
         let Some(get) = single(scan) else { return Box::pin(self.measure_scan(scan)).await };
-        let reply = reply!(self.call(transport::Request::Get(get)).await, Get)?;
+        let reply = reply!(self.call(protocol::Request::Get(get)).await, Get)?;
         let mut kvs: Vec<_> = reply.kv.map(key_value).into_iter().collect();
         if scan.keys_only {
             kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());

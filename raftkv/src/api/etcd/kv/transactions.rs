@@ -13,8 +13,8 @@ use etcd_api::etcdserverpb::{
     Compare, DeleteRangeResponse, PutResponse, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest,
     TxnResponse,
 };
+use protocol::proto::client as wire;
 use tonic::Status;
-use transport::proto::client as wire;
 use wire::ErrorCode;
 
 impl EtcdService {
@@ -33,7 +33,7 @@ impl EtcdApi {
             level: level.into(),
             ..wire::TransactionRequest::default()
         };
-        let response = self.call(transport::Request::Transaction(request)).await;
+        let response = self.call(protocol::Request::Transaction(request)).await;
         let has_too_many =
             |it: &wire::Error| it.code() == ErrorCode::TooLarge && it.keys_limit.is_some() && it.limit == 0;
         if matches!(&response, Err(Refusal::Coded(error)) if has_too_many(error)) {

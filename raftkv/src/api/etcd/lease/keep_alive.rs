@@ -9,11 +9,11 @@ use crate::api::etcd::{EtcdApi, signed};
 use etcd_api::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use futures_util::future::{BoxFuture, FutureExt, OptionFuture, ready};
 use futures_util::stream::{BoxStream, Stream, StreamExt, iter, once, poll_fn};
-use protocol::internal::sharing::{Account, Reservation, Resource};
+use protocol::proto::client as wire;
+use protocol::sharing::{Account, Reservation, Resource};
 use std::collections::{HashMap, HashSet};
 use std::task::Poll;
 use tonic::Status;
-use transport::proto::client as wire;
 use wire::ErrorCode;
 
 /// The maximum number of concurrent renewals per stream. Responses keep the order of the requests.
@@ -120,7 +120,7 @@ impl EtcdApi {
     /// Renews a lease, and returns its time to live.
     async fn keep_alive(&self, id: i64) -> Result<i64, Status> {
         let request = wire::LeaseKeepAliveRequest { id: lease_id(id) };
-        let response = self.call(transport::Request::LeaseKeepAlive(request)).await;
+        let response = self.call(protocol::Request::LeaseKeepAlive(request)).await;
         // A TTL of zero means that the lease does not exist.
         let is_unknown = is_error(&response, ErrorCode::LeaseUnknown);
         Ok(if is_unknown { 0 } else { signed(reply!(response, LeaseKeepAlive)?.ttl_ms / 1000) })

@@ -10,8 +10,8 @@ use etcd_api::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest,
     LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+use protocol::proto::client as wire;
 use tonic::Status;
-use transport::proto::client as wire;
 use wire::ErrorCode;
 
 /// A shorter TTL is raised to this value, as in etcd.
@@ -30,7 +30,7 @@ impl EtcdApi {
             // A random ID is unlikely to collide with an ID that a client chooses later.
             let id = if id == 0 { rand::random_range(1..=i64::MAX as u64) } else { id };
             let grant = wire::LeaseGrantRequest { id, ttl_ms, session: None };
-            let response = self.call(transport::Request::LeaseGrant(grant)).await;
+            let response = self.call(protocol::Request::LeaseGrant(grant)).await;
             if asked == 0 && is_error(&response, ErrorCode::LeaseExists) {
                 continue;
             }
@@ -46,7 +46,7 @@ impl EtcdApi {
 
     pub(super) async fn lease_revoke(&self, request: LeaseRevokeRequest) -> Result<LeaseRevokeResponse, Status> {
         let revoke = wire::LeaseRevokeRequest { id: lease_id(request.id), session: None };
-        let reply = reply!(self.call(transport::Request::LeaseRevoke(revoke)).await, LeaseRevoke)?;
+        let reply = reply!(self.call(protocol::Request::LeaseRevoke(revoke)).await, LeaseRevoke)?;
         Ok(LeaseRevokeResponse { header: Some(self.applied(reply.header).await?) })
     }
 
@@ -56,7 +56,7 @@ impl EtcdApi {
     ) -> Result<LeaseTimeToLiveResponse, Status> {
         let LeaseTimeToLiveRequest { id, keys } = request;
         let show = wire::LeaseShowRequest { id: lease_id(id), keys };
-        let response = self.call(transport::Request::LeaseShow(show)).await;
+        let response = self.call(protocol::Request::LeaseShow(show)).await;
         if is_error(&response, ErrorCode::LeaseUnknown) {
             let header = Some(self.newest_header());
             return Ok(LeaseTimeToLiveResponse { header, id, ttl: -1, ..Default::default() });
@@ -76,7 +76,7 @@ impl EtcdApi {
         let (mut leases, mut after) = (Vec::new(), 0);
         loop {
             let list = wire::LeaseListRequest { after, limit: 0 };
-            let reply = reply!(self.call(transport::Request::LeaseList(list)).await, LeaseList)?;
+            let reply = reply!(self.call(protocol::Request::LeaseList(list)).await, LeaseList)?;
             after = reply.leases.last().map_or(after, |lease| lease.id);
             leases.extend(reply.leases.iter().map(|lease| LeaseStatus { id: signed(lease.id) }));
             if !reply.more {

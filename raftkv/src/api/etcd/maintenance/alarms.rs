@@ -9,12 +9,12 @@ use crate::node::status::NodeStatus;
 use crate::service::gate::{Intent, Ticket};
 use etcd_api::etcdserverpb::alarm_request::AlarmAction;
 use etcd_api::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
-use protocol::internal::control;
-use protocol::internal::control::request::Kind;
+use protocol::proto::client::Header;
+use protocol::proto::control;
+use protocol::proto::control::request::Kind;
 use raft::NodeId;
 use std::time::Duration;
 use tonic::Status;
-use transport::proto::client::Header;
 
 /// The status is needed most when the leader hangs, so it does not wait long.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);

@@ -15,8 +15,8 @@ use etcd_api::etcdserverpb::{
 };
 use futures_util::stream::TryStreamExt;
 use prost::Message;
+use protocol::proto::client as wire;
 use tonic::Status;
-use transport::proto::client as wire;
 use xxhash_rust::xxh3::Xxh3;
 
 impl EtcdApi {
@@ -93,7 +93,7 @@ impl EtcdApi {
             return Err(bad_leader_transferee());
         }
         let transfer = wire::LeaderTransferRequest { target };
-        reply!(self.call(transport::Request::LeaderTransfer(transfer)).await, LeaderTransfer)?;
+        reply!(self.call(protocol::Request::LeaderTransfer(transfer)).await, LeaderTransfer)?;
         Ok(MoveLeaderResponse { header: None })
     }
 

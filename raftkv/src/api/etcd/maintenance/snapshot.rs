@@ -5,15 +5,14 @@ use crate::api::etcd::{EtcdApi, Messages, STORAGE_VERSION};
 use crate::maintenance::Downloads;
 use crate::node::blocking::blocking;
 use crate::service::gate::{Refusal, Ticket};
-use backup::Header;
-use backup::internal::EtcdTrailer;
+use backup::{EtcdTrailer, Header};
 use bytes::Bytes;
 use etcd_api::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use futures_util::stream::{StreamExt, TryStreamExt, iter, try_unfold};
+use protocol::proto::admin::SnapshotBlock;
 use std::ops::Range;
 use std::sync::Arc;
 use tonic::Status;
-use transport::proto::admin::SnapshotBlock;
 
 /// A snapshot that is being sent. Dropping it removes its checkpoint.
 struct Download {

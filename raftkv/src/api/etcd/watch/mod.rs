@@ -12,7 +12,7 @@
 //!   whole stream, and loses events if anything comes in between.
 //! - The events of one revision are in one message, unless the client accepts fragments. Such a message
 //!   can have any size, so it is written in parts too.
-//! - Progress notifications follow the rules of [`replica::internal::watch::StreamProgress`].
+//! - Progress notifications follow the rules of [`replica::serving::watch::StreamProgress`].
 //!
 //! Whoever sends a response holds the lock on the [`Responder`], and keeps it for as long as nothing
 //! may come in between. While the client is not reading, each watch waits for that lock and holds
@@ -39,6 +39,7 @@ use etcd_api::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use futures_util::FutureExt;
 use futures_util::future::abortable;
 use futures_util::stream::{Stream, StreamExt};
+use protocol::proto::client as wire;
 use responder::{NO_WATCH, Responder, RunningWatch, reason};
 use sink::Sink;
 use std::sync::Arc;
@@ -46,7 +47,6 @@ use std::time::Duration;
 use tokio::sync::{Mutex, Notify};
 use tokio::time::sleep;
 use tonic::Status;
-use transport::proto::client as wire;
 
 /// Queued responses are joined up to this size. gRPC libraries accept 4 MiB by default.
 const JOINED_BYTES_MAX: usize = 1 << 20;

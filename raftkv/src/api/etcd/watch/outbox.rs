@@ -149,8 +149,8 @@ mod tests {
     use crate::node::watch_event::SharedEvent;
     use etcd_api::etcdserverpb::{ResponseHeader, WatchResponse};
     use futures_util::{FutureExt, StreamExt};
+    use protocol::proto::client as wire;
     use std::pin::pin;
-    use transport::proto::client as wire;
 
     /// A response's watch ID, its revision, the revisions of its events, and whether it is a fragment.
     type Summary = (i64, i64, Vec<u64>, bool);

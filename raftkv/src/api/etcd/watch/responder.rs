@@ -8,11 +8,11 @@ use crate::node::threads::watches::Progress;
 use crate::service::gate::{Refusal, Ticket};
 use etcd_api::etcdserverpb::WatchResponse;
 use futures_util::future::AbortHandle;
-use replica::internal::watch::StreamProgress;
+use protocol::proto::client as wire;
+use replica::serving::watch::StreamProgress;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use tonic::Status;
-use transport::proto::client as wire;
 use wire::ErrorCode;
 
 /// The watch ID of a response that does not belong to a single watch.

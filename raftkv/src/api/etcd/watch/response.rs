@@ -13,10 +13,10 @@ use etcd_api::mvccpb::{self, event::EventType};
 use futures_util::stream::{Stream, StreamExt, poll_fn};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
-use protocol::internal::sharing::{Reservation, keeping};
+use protocol::proto::client as wire;
+use protocol::sharing::{Reservation, keeping};
 use std::task::Poll;
 use tonic::Status;
-use transport::proto::client as wire;
 
 // The numbers of fields in `WatchResponse`, in `Event` and in `KeyValue`.
 const EVENTS: u32 = 11;

@@ -27,7 +27,8 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use protocol::internal::sharing::{CONNECTIONS_MAX, Holder, Ledger, Reservation, Resource};
+use pki::{ClusterId, Identity};
+use protocol::sharing::{CONNECTIONS_MAX, Holder, Ledger, Reservation, Resource};
 use rustix::net::sockopt;
 use rustls::pki_types::CertificateDer;
 use std::convert::Infallible;
@@ -43,8 +44,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_io_timeout::TimeoutStream;
 use tokio_rustls::TlsAcceptor;
-use transport::internal::{Activity, TcpEntrance};
-use transport::{ClusterId, Identity, https_client, is_unnamed_https_client};
+use transport::{Activity, TcpEntrance, https_client, is_unnamed_https_client};
 
 /// The pause after a failed `accept`. The usual cause is that no file descriptor is free.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -446,7 +446,8 @@ mod tests {
     use axum::routing::get;
     use hyper::client::conn::http2;
     use hyper_util::rt::TokioExecutor;
-    use protocol::internal::sharing::Plan;
+    use pki::{Authority, LEAF_VALIDITY, Validity};
+    use protocol::sharing::Plan;
     use rustls::pki_types::ServerName;
     use std::fs;
     use std::future::pending;
@@ -455,7 +456,7 @@ mod tests {
     use tokio::time::Instant;
     use tokio_rustls::TlsConnector;
     use tokio_rustls::client::TlsStream;
-    use transport::{Authority, CredentialPaths, Credentials, LEAF_VALIDITY, Validity, https_config};
+    use transport::{CredentialPaths, Credentials, https_config};
 
     /// A limit that a test waits for.
     const SHORT: Duration = Duration::from_millis(300);

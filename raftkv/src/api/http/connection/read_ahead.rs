@@ -13,7 +13,7 @@ use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt, poll_fn};
-use protocol::internal::sharing::{Account, Reservation, Resource};
+use protocol::sharing::{Account, Reservation, Resource};
 use std::convert::Infallible;
 use std::io;
 use std::pin::{Pin, pin};

@@ -6,7 +6,7 @@
 use rustls::{CertificateError, Error, PeerIncompatible};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use transport::internal::LogLimit;
+use transport::LogLimit;
 
 /// Logs refusals at a limited rate, because anybody who can reach the port can cause them.
 #[derive(Default)]

@@ -11,7 +11,7 @@ use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 use parking_lot::{Mutex, MutexGuard};
-use protocol::internal::sharing::{Account, Reservation, Resource, STALL_TIME_MAX};
+use protocol::sharing::{Account, Reservation, Resource, STALL_TIME_MAX};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -234,8 +234,7 @@ impl Drop for Part {
 mod tests {
     use super::*;
     use futures_util::FutureExt;
-    use protocol::internal::Source;
-    use protocol::internal::sharing::{Ledger, Plan};
+    use protocol::sharing::{Ledger, Plan, Source};
 
     #[test]
     fn a_client_that_reads_any_of_its_watches_has_not_stalled() {

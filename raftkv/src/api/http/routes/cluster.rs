@@ -9,15 +9,14 @@ use crate::service::gate::Ticket;
 use axum::Json;
 use axum::http::Uri;
 use futures_util::future::join_all;
+use protocol::proto::client as wire;
 use raft::{Entry, EntryKind, LogIndex, LogRange};
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use storage::internal::HistoryCommand;
-use storage::internal::{BatchDecoder, Command};
+use storage::payload::{BatchDecoder, Command, HistoryCommand};
 use storage::state::AuditRecord;
 use storage::wal::{LogError, LogReader};
-use transport::proto::client as wire;
 
 /// A member, with its status if it responds.
 #[derive(Serialize)]
@@ -192,7 +191,7 @@ mod tests {
     use bytes::Bytes;
     use raft::Term;
     use std::sync::Arc;
-    use storage::internal::{BatchEncoder, Put};
+    use storage::payload::{BatchEncoder, Put};
     use storage::wal::ReadEntries;
 
     /// A log whose entries 4 to 9 are on disk.

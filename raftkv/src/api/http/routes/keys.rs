@@ -15,15 +15,15 @@ use axum::body::{Body, Bytes};
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
-use protocol::internal::condition_failed;
-use protocol::internal::formats::{quoted, ttl};
+use protocol::Request;
+use protocol::formats::{quoted, ttl};
 use protocol::kv::{
     Compare, Condition, Delete, Get, KeyValue, Operation, OperationOutcome, Put, Range, Scan, Transaction,
+    condition_failed,
 };
+use protocol::proto::client as wire;
 use serde::Serialize;
 use std::sync::Arc;
-use transport::Request;
-use transport::proto::client as wire;
 
 /// The path before the key.
 const PATH: &str = "/v1/kv/";
@@ -57,7 +57,7 @@ pub(crate) async fn get(
     }
 
     let response = ticket.call(Request::Get(get.into_wire())).await?;
-    let transport::Response::Get(reply) = response else { return Err(Problem::reused_key()) };
+    let protocol::Response::Get(reply) = response else { return Err(Problem::reused_key()) };
     let Some(kv) = reply.kv else {
         let detail = format!("key not found: {}", quoted(&key));
         return Err(Problem::new(StatusCode::NOT_FOUND, "key_not_found", detail));
@@ -101,7 +101,7 @@ pub(crate) async fn put(
         put = put.ttl(ttl);
     }
     let response = ticket.call(Request::Put(wire::PutRequest { session, ..put.into_wire() })).await?;
-    let transport::Response::Put(reply) = response else { return Err(Problem::reused_key()) };
+    let protocol::Response::Put(reply) = response else { return Err(Problem::reused_key()) };
     if !reply.succeeded {
         return Err(precondition_failed(reply.previous.map(KeyValue::from)));
     }
@@ -118,7 +118,7 @@ pub(crate) async fn delete(ticket: Ticket, uri: Uri, headers: HeaderMap) -> Resu
     let Some(condition) = condition else {
         let request = wire::DeleteRequest { session: session_call(&headers)?, ..delete.into_wire() };
         let response = ticket.call(Request::Delete(request)).await?;
-        let transport::Response::Delete(reply) = response else { return Err(Problem::reused_key()) };
+        let protocol::Response::Delete(reply) = response else { return Err(Problem::reused_key()) };
         return Ok(Json(Deleted { revision: revision_of(reply.header), deleted: reply.deleted }));
     };
     let Condition::Revision(expected) = condition else {

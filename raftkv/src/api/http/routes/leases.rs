@@ -6,10 +6,10 @@ use crate::service::gate::Ticket;
 use axum::Json;
 use axum::http::Uri;
 use futures_util::{StreamExt, stream};
-use protocol::internal::formats::key_field;
+use protocol::formats::key_field;
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
 use serde_json::{Value, json};
-use transport::proto::client::{self as wire};
-use transport::{Request, Response};
 
 const LEASES_MAX: u64 = 100;
 const KEYS_MAX: usize = 20;

@@ -12,7 +12,7 @@ use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use futures_util::stream::{Stream, unfold};
 use raft::{Changed, LogIndex, Term};
-use replica::internal::members::Standing;
+use replica::cluster::members::Standing;
 use serde_json::json;
 use std::collections::VecDeque;
 use std::convert::Infallible;

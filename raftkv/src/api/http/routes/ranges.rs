@@ -9,11 +9,11 @@ use crate::service::gate::streaming::{Part, StartedResponse};
 use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use protocol::internal::formats::{self, SORTS, sort_by, write_line};
+use protocol::formats::{self, SORTS, sort_by, write_line};
 use protocol::kv::{KeyValue, Level, Scan};
+use protocol::proto::client as wire;
 use std::fmt::Write as _;
 use tokio::sync::mpsc;
-use transport::proto::client as wire;
 
 /// Returns a range.
 pub(crate) async fn range(ticket: Ticket, uri: Uri) -> Result<Response, Problem> {

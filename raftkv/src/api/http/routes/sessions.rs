@@ -9,9 +9,9 @@ use crate::api::http::problem::Problem;
 use crate::service::gate::Ticket;
 use axum::Json;
 use axum::http::{HeaderMap, HeaderName, StatusCode, Uri};
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
 use serde::Serialize;
-use transport::proto::client as wire;
-use transport::{Request, Response};
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// The number of a session's latest writes that can be retried.
@@ -27,7 +27,7 @@ pub(crate) struct Session {
 /// Opens a session.
 pub(crate) async fn open(ticket: Ticket, uri: Uri) -> Result<(StatusCode, Json<Session>), Problem> {
     let mut parameters = Parameters::of(&uri)?;
-    let ttl = parameters.parsed("ttl", protocol::internal::formats::ttl)?.unwrap_or_default();
+    let ttl = parameters.parsed("ttl", protocol::formats::ttl)?.unwrap_or_default();
     parameters.finish()?;
     let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
     let request = Request::SessionOpen(wire::SessionOpenRequest { ttl_ms });

@@ -6,10 +6,10 @@ use crate::clock::wall_clock_ms;
 use crate::service::gate::Ticket;
 use axum::Json;
 use axum::http::{HeaderMap, HeaderName, StatusCode, Uri};
-use protocol::internal::formats::{exact_date, parse_moment};
-use protocol::internal::operations::{Times, TimesRequest};
+use protocol::formats::{exact_date, parse_moment};
 use protocol::kv::Level;
-use replica::internal::requests::ReadLevel;
+use protocol::proto::operations::{Times, TimesRequest};
+use replica::serving::requests::ReadLevel;
 use serde_json::{Value, json};
 
 /// The revision that the parameter `at` has selected.

@@ -10,17 +10,17 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, Uri, header};
 use axum::response::{IntoResponse, Response};
-use protocol::internal::formats::{
+use protocol::Request;
+use protocol::formats::{
     NOTHING_TO_DO, count_json_parts, outcome_json, outcome_of, parse_operation, parse_transaction,
 };
-use protocol::internal::sharing::Reservation;
 use protocol::kv::{Transaction, TransactionOutcome};
+use protocol::proto::client as wire;
+use protocol::sharing::Reservation;
 use raft::{LogIndex, LogRange, Role};
 use serde_json::Value;
 use std::sync::Arc;
 use storage::wal::LogError;
-use transport::Request;
-use transport::proto::client as wire;
 
 /// Executes a transaction, and forwards it to the leader if necessary.
 pub(crate) async fn transact(
@@ -77,8 +77,8 @@ pub(crate) fn request(transaction: Transaction, headers: &HeaderMap) -> Result<R
 }
 
 /// Extracts the outcome from the response to a transaction.
-pub(crate) fn outcome(response: transport::Response) -> Result<TransactionOutcome, Problem> {
-    let transport::Response::Transaction(reply) = response else { return Err(Problem::reused_key()) };
+pub(crate) fn outcome(response: protocol::Response) -> Result<TransactionOutcome, Problem> {
+    let protocol::Response::Transaction(reply) = response else { return Err(Problem::reused_key()) };
     outcome_of(reply).ok_or_else(Problem::unexpected_response)
 }
 

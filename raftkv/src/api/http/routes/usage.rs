@@ -7,10 +7,10 @@ use crate::service::gate::Ticket;
 use axum::Json;
 use axum::http::Uri;
 use futures_util::future::join_all;
-use protocol::internal::operations::{Folder, FoldersRequest, Load};
+use protocol::proto::client::Member;
+use protocol::proto::operations::{Folder, FoldersRequest, Load};
 use serde_json::{Value, json};
 use std::cmp::Reverse;
-use transport::proto::client::Member;
 
 /// Measures the load of all members for a second.
 pub(crate) async fn top(ticket: Ticket, uri: Uri) -> Result<Json<Value>, Problem> {

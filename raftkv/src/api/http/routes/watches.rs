@@ -20,15 +20,15 @@ use axum::http::{HeaderMap, HeaderName, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use protocol::internal::sharing::{Reservation, keeping};
 use protocol::kv::Level;
 use protocol::kv::Watch;
-use replica::internal::watch::WatchSink;
+use protocol::proto::client as wire;
+use protocol::sharing::{Reservation, keeping};
+use replica::serving::watch::WatchSink;
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use transport::proto::client as wire;
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// How often an idle watch reports its progress, which also keeps its connection open.

@@ -2,7 +2,7 @@
 
 use super::{Backup, Catalog, Flaw, History};
 use std::cmp::Reverse;
-use storage::internal::Stop;
+use storage::state::Stop;
 
 impl Catalog {
     /// Returns the history that a restore must mean, or `None` if the operator has to say which.

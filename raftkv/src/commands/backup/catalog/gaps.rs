@@ -2,7 +2,7 @@
 
 use super::{Backup, Catalog, Period};
 use crate::commands::backup::names::BackupName;
-use protocol::internal::formats::exact_date;
+use protocol::formats::exact_date;
 use std::num::NonZeroUsize;
 
 /// Times that should be restorable, but are not.

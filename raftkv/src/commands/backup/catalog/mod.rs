@@ -12,9 +12,8 @@ mod tests;
 
 use super::chain::Head;
 use super::names::Stored;
-use backup::ReadError;
-use backup::internal::Lineage;
-use replica::internal::exit::{CORRUPTION, ExitStatus, OTHER};
+use backup::{Lineage, ReadError};
+use replica::errors::exit::{CORRUPTION, ExitStatus, OTHER};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 

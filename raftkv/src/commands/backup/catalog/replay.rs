@@ -4,8 +4,7 @@ use super::{Backup, Flaw, History};
 use backup::ReadError;
 use raft::{Entry, LogIndex};
 use std::ops::RangeInclusive;
-use storage::internal::{Calendar, Replay, ReplayError, Stop};
-use storage::state::{Engine, StateMachine};
+use storage::state::{Calendar, Engine, Replay, ReplayError, StateMachine, Stop};
 
 /// The reason why a backup cannot be restored as asked.
 #[derive(Debug)]

@@ -2,12 +2,12 @@
 
 use super::*;
 use crate::commands::backup::names::BackupName;
-use protocol::internal::formats::exact_date;
+use protocol::formats::exact_date;
 use raft::{Entry, EntryKind, LogIndex, Membership, NodeId, Term};
 use rand::prelude::*;
 use std::collections::BTreeSet;
-use storage::internal::{BatchEncoder, Command, HistoryCommand, Put, Stop};
-use storage::state::{Bootstrap, MemoryEngine, NewStart, StateMachine};
+use storage::payload::{BatchEncoder, Command, HistoryCommand, Put};
+use storage::state::{Bootstrap, MemoryEngine, NewStart, StateMachine, Stop};
 
 const START_MS: u64 = 1_800_000_000_000;
 

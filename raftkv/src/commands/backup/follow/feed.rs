@@ -2,8 +2,9 @@
 
 use crate::commands::backup::destination::wait;
 use anyhow::anyhow;
-use client::internal::admin::operations::{BackupTrouble, Empty, LogPart, LogPlace, LogRequest, request::Kind};
 use client::{Client, Error};
+use protocol::proto::operations::request::Kind;
+use protocol::proto::operations::{BackupTrouble, Empty, LogPart, LogPlace, LogRequest};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 

@@ -4,8 +4,8 @@ use super::feed::Feed;
 use crate::commands::backup::names::BackupName;
 use crate::commands::tell;
 use parking_lot::Mutex;
-use protocol::internal::formats::unix_seconds;
-use protocol::internal::operations::BackupTrouble;
+use protocol::formats::unix_seconds;
+use protocol::proto::operations::BackupTrouble;
 use std::time::{Duration, Instant, SystemTime};
 
 const INTERVAL: Duration = Duration::from_secs(2);

@@ -5,11 +5,10 @@ use crate::commands::backup::chain::Head;
 use crate::commands::backup::destination::Destination;
 use crate::commands::backup::names::BackupName;
 use anyhow::Context;
-use backup::Recipients;
-use backup::internal::{Lineage, seal};
+use backup::{Lineage, Recipients, seal};
 use prost::Message;
-use protocol::internal::formats::unix_milliseconds;
-use protocol::internal::operations::LogEntries;
+use protocol::formats::unix_milliseconds;
+use protocol::proto::operations::LogEntries;
 use std::time::{Duration, Instant, SystemTime};
 
 /// A file ends after the part of the log with which it reaches this size.

@@ -36,7 +36,7 @@ impl ApiServer {
         let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?.parse()?);
         let read = |name| {
             let path = Path::new(SERVICE_ACCOUNT).join(name);
-            pki::internal::small_file::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
+            pki::small_file::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
         };
         let mut roots = rustls::RootCertStore::empty();
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(read("ca.crt")?.as_bytes()).flatten());

@@ -1,13 +1,14 @@
 //! The issuer in a pod's Secret, with which the pod signs its own certificates.
 
 use anyhow::{Context, ensure};
+use pki::{Authority, Certificate, Holder, LEAF_VALIDITY, Validity};
 use raft::NodeId;
-use raftkv::config::{Configuration, check_address};
-use raftkv::internal::api_name;
+use raftkv::config::{Configuration, api_name};
+use replica::cluster::address::check_address;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::SystemTime;
-use transport::{Authority, Certificate, Credentials, Holder, LEAF_VALIDITY, Validity};
+use transport::Credentials;
 
 pub(super) struct Issuer {
     authority: Authority,
@@ -19,7 +20,7 @@ impl Issuer {
     /// Reads the files of a mounted Secret.
     pub(super) fn load(secret: &Path) -> anyhow::Result<Issuer> {
         let advice = "see \"Certificates\" in docs/operations/containers.md";
-        let read = |name| match pki::internal::small_file::read_to_string(secret.join(name)) {
+        let read = |name| match pki::small_file::read_to_string(secret.join(name)) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 anyhow::bail!("the Secret with the issuer does not exist, or has no key {name}; {advice}")
             }
@@ -54,8 +55,7 @@ impl Issuer {
     pub(super) fn equip(&self, config: &Configuration) -> anyhow::Result<bool> {
         let keys = |pem: &str| Certificate::all(pem).iter().map(|it| it.key().sha256()).collect::<Vec<_>>();
         let tls = &config.tls;
-        if pki::internal::small_file::read_to_string(&tls.ca).is_ok_and(|trusted| keys(&trusted) != keys(&self.trusted))
-        {
+        if pki::small_file::read_to_string(&tls.ca).is_ok_and(|trusted| keys(&trusted) != keys(&self.trusted)) {
             return Ok(false);
         }
         let mut https = Holder::https(check_address(&config.own_member().client).map_err(anyhow::Error::msg)?.0);
@@ -75,8 +75,7 @@ impl Issuer {
             ("ca.crt", self.trusted.clone()),
         ] {
             let path = tls.ca.with_file_name(name);
-            pki::internal::atomic_file::replace(&path, &text)
-                .with_context(|| format!("cannot write {}", path.display()))?;
+            pki::atomic_file::replace(&path, &text).with_context(|| format!("cannot write {}", path.display()))?;
         }
         Ok(true)
     }

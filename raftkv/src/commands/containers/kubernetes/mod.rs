@@ -70,8 +70,7 @@ impl StatefulSet {
 
 /// Reads a number of pods from the file of a ConfigMap.
 fn read_count(path: &Path) -> anyhow::Result<u8> {
-    let text =
-        pki::internal::small_file::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let text = pki::small_file::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
     let count = text.trim().parse().ok().filter(|count: &u8| REPLICAS.contains(&i64::from(*count)));
     count.with_context(|| format!("{} must contain a number of pods from 1 to 7", path.display()))
 }

@@ -9,13 +9,13 @@ use crate::commands::{Failure, runtime, tell};
 use anyhow::{Context, anyhow, ensure};
 use client::Client;
 use futures_util::future::select_ok;
-use pki::internal::atomic_file::AtomicFile;
+use pki::atomic_file::AtomicFile;
+use protocol::proto::client::Member;
 use raft::NodeId;
-use raftkv::config::{Configuration, FILE_NAME, MemberConfig};
-use raftkv::internal::host_name;
-use replica::internal::exit::{UNSAFE, USAGE};
-use replica::internal::marker::FIRST_START;
-use replica::internal::pod::{Plan, Situation};
+use raftkv::config::{Configuration, FILE_NAME, MemberConfig, host_name};
+use replica::disk::marker::FIRST_START;
+use replica::errors::exit::{UNSAFE, USAGE};
+use replica::startup::pod::{Plan, Situation};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::MetadataExt;
@@ -23,7 +23,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use storage::identity::Identity;
 use tokio::signal::unix::{SignalKind, signal};
-use transport::proto::client::Member;
 
 /// The directories in the volume: that of the node, one that is being created, and that of a former member.
 const NODE: &str = "node";
@@ -231,8 +230,7 @@ fn create_node(arguments: &Arguments, issuer: &Issuer, id: u64, situation: &Situ
     if arguments.sizes.join(super::COMPACT_EARLY).try_exists()? {
         configuration.insert("retention".to_owned(), toml::toml! { compact_early = true }.into());
     }
-    pki::internal::atomic_file::replace(&unfinished.join(FILE_NAME), &configuration.to_string())
-        .with_context(cannot_write)?;
+    pki::atomic_file::replace(&unfinished.join(FILE_NAME), &configuration.to_string()).with_context(cannot_write)?;
     match &arguments.restore {
         _ if joining => tell(&format!("joining cluster {cluster} as member {id}")),
         Some(_) if !is_alone => {
@@ -249,7 +247,7 @@ fn create_node(arguments: &Arguments, issuer: &Issuer, id: u64, situation: &Situ
             );
             let data = unfinished.join("data");
             fs::create_dir(&data)
-                .and_then(|()| pki::internal::atomic_file::replace(&data.join(FIRST_START), ""))
+                .and_then(|()| pki::atomic_file::replace(&data.join(FIRST_START), ""))
                 .with_context(cannot_write)?;
         }
         None => {}

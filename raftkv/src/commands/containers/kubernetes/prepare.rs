@@ -10,9 +10,9 @@ use crate::commands::{Failure, runtime, tell};
 use anyhow::Context;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use pki::{Authority, Holder, IssuedCertificate, LEAF_VALIDITY, Validity};
 use raftkv::provision::random_cluster_id;
 use serde_json::{Value, json};
-use transport::{Authority, Holder, IssuedCertificate, LEAF_VALIDITY, Validity};
 
 #[derive(clap::Args)]
 #[command(after_help = "Example:\n  raftkv kubernetes prepare --name kv --replicas 3 --certificates")]

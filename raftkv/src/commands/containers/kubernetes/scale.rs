@@ -13,8 +13,8 @@ use anyhow::anyhow;
 use client::{Client, CredentialPaths, Credentials, MemberEdit, NewMember, Put};
 use raftkv::StartError;
 use raftkv::config::MemberConfig;
-use raftkv::internal::launch::promotion_key;
-use replica::internal::exit::UNSAFE;
+use replica::errors::exit::UNSAFE;
+use replica::maintenance::promotion::promotion_key;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -88,11 +88,8 @@ async fn change_members(
 ) -> Result<(), Failure> {
     let [authority, certificate, key] = ["ca.crt", "tls.crt", "tls.key"].map(|name| secret.join(name));
     let credentials = Credentials::load(&CredentialPaths { authority, certificate, key }).map_err(StartError::from)?;
-    let user = if let transport::Subject::Client(name) = &credentials.identity().subject {
-        name.clone()
-    } else {
-        String::new()
-    };
+    let user =
+        if let pki::Subject::Client(name) = &credentials.identity().subject { name.clone() } else { String::new() };
     let endpoints = (0..current).map(|ordinal| set.founder(ordinal).client);
     let client = Client::builder().endpoints(endpoints).credentials(credentials).timeout(TIMEOUT).build()?;
     // After a linearizable read, the node that serves this client has applied all earlier changes.

@@ -2,11 +2,11 @@
 
 use super::steps::Steps;
 use crate::commands::Failure;
-use backup::internal::{EtcdAccess, EtcdPermission};
-use protocol::internal::formats::printable;
-use protocol::internal::migration::notes::{BARRED, SET};
-use protocol::internal::migration::passwords::{BCRYPT_COST_MAX, stored_form};
-use storage::internal::{AccessChange, AccessRow, Command, MigrationCommand, Permission, Role, User};
+use backup::{EtcdAccess, EtcdPermission};
+use protocol::formats::printable;
+use protocol::migration::notes::{BARRED, SET};
+use protocol::migration::passwords::{BCRYPT_COST_MAX, stored_form};
+use storage::payload::{AccessChange, AccessRow, Command, MigrationCommand, Permission, Role, User};
 use storage::state::ROOT;
 
 /// The user of the certificate that a restore creates.

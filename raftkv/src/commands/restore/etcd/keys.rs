@@ -9,15 +9,14 @@ use super::steps::{CANNOT_WRITE, Steps, expect_applied};
 use super::survey::{REVISION_BYTES_MAX, Survey, size};
 use crate::commands::{Failure, progress_bar};
 use anyhow::Context;
-use backup::internal::EtcdChange;
-use protocol::internal::formats::counted;
-use protocol::internal::milliseconds;
-use protocol::kv::LEASE_TTL_MAX;
+use backup::EtcdChange;
+use protocol::formats::counted;
+use protocol::kv::{LEASE_TTL_MAX, milliseconds};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
-use storage::internal::{CopiedLeases, CopiedPair, MigrationStep, Outcome};
-use storage::state::{Batch, Cursor, Engine, RocksEngine, RocksOptions, Snapshot, Table};
+use storage::payload::{CopiedLeases, CopiedPair, MigrationStep};
+use storage::state::{Batch, Cursor, Engine, Outcome, RocksEngine, RocksOptions, Snapshot, Table};
 
 /// The usual [`size`] of a step.
 const STEP_BYTES: usize = 1 << 20;

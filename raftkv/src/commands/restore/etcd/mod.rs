@@ -17,11 +17,11 @@ mod survey;
 
 use crate::commands::{Failure, progress_bar, tell};
 use anyhow::anyhow;
-use backup::internal::{EtcdAccess, EtcdError, EtcdSnapshot};
+use backup::{EtcdAccess, EtcdError, EtcdSnapshot};
 use indicatif::ProgressBar;
-use protocol::internal::settings::Setting;
+use protocol::settings::Setting;
 use raftkv::config::ClusterConfig;
-use replica::internal::exit::{CORRUPTION, ExitStatus, OTHER, USAGE};
+use replica::errors::exit::{CORRUPTION, ExitStatus, OTHER, USAGE};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use std::fs::File;
 use std::io::Read;

@@ -2,12 +2,13 @@
 
 use crate::commands::Failure;
 use anyhow::{Context, anyhow};
-use protocol::internal::formats::unix_milliseconds;
+use protocol::formats::unix_milliseconds;
 use raft::{Entry, EntryKind, Membership, Term};
 use std::path::Path;
 use std::time::SystemTime;
-use storage::internal::{BatchEncoder, Command, MigrationCommand, MigrationStep, Outcome};
-use storage::state::{Bootstrap, RocksEngine, RocksOptions, STATE_FORMAT, StateMachine, StateReader};
+use storage::format::STATE_FORMAT;
+use storage::payload::{BatchEncoder, Command, MigrationCommand, MigrationStep};
+use storage::state::{Bootstrap, Outcome, RocksEngine, RocksOptions, StateMachine, StateReader};
 
 pub(super) const CANNOT_WRITE: &str =
     "nothing was restored; a restore needs disk space for one copy of the snapshot per node, plus one more copy";

@@ -5,10 +5,10 @@
 
 use super::Input;
 use crate::commands::Failure;
-use backup::internal::EtcdChange;
-use protocol::internal::formats::printable;
-use protocol::internal::settings::Setting;
+use backup::EtcdChange;
+use protocol::formats::printable;
 use protocol::kv::{LEASE_TTL_MAX, LEASE_TTL_MIN};
+use protocol::settings::Setting;
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 use storage::state::OWN_KEYS;

@@ -6,7 +6,8 @@ use super::{ChangeRefusal, ChangeReport, ChangeRequest, ChangeWaiter, Driver, Fo
 use bytes::Bytes;
 use proof::MemberKey;
 use raft::{Event, Instant, LogPosition};
-use storage::state::{AuditSettings, FORMAT_WITH_AUDIT};
+use storage::format::FORMAT_WITH_AUDIT;
+use storage::state::AuditSettings;
 
 /// A change of the audit settings. It is applied to the settings in effect, so that it does not undo
 /// another change.

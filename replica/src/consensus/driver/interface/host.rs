@@ -4,9 +4,9 @@
 use crate::consensus::driver::Input;
 use crate::consensus::driver::{ApplyJob, EarlyRenewals, Measurements, PersistJob, ReadWaiter};
 use bytes::Bytes;
-use protocol::internal::replica::ReplicaMessage;
+use protocol::proto::replica::ReplicaMessage;
 use raft::{Changed, Instant, LogIndex, LogPosition, Membership, Message, NodeId, RepairId};
-use storage::internal::PurgeStep;
+use storage::wal::PurgeStep;
 
 /// Performs the I/O that the driver requests. Only two methods may block.
 pub trait Host {

@@ -10,13 +10,14 @@ use crate::consensus::driver::{
 use bytes::Bytes;
 use proof::SignedVote;
 use protocol::InboundPermit;
-use protocol::internal::Source;
-use protocol::internal::operations::SpaceNeed;
-use protocol::internal::replica::ReplicaMessage;
-use protocol::internal::settings::SettingValues;
+use protocol::proto::operations::SpaceNeed;
+use protocol::proto::replica::ReplicaMessage;
+use protocol::settings::SettingValues;
+use protocol::sharing::Source;
 use raft::{Entry, LogIndex, LogMark, LogPosition, Membership, Message, NodeId, RepairId, Term};
 use std::sync::Arc;
-use storage::internal::{EncodedCommand, HistorySize, Hold, StoredSettings};
+use storage::payload::{EncodedCommand, StoredSettings};
+use storage::state::{HistorySize, Hold};
 
 /// An event for the driver.
 pub enum Input {

@@ -3,7 +3,7 @@
 use crate::consensus::driver::FormatPending;
 use raft::{LogIndex, NodeId};
 use std::time::Duration;
-use storage::internal::Outcome;
+use storage::state::Outcome;
 
 /// The result of an applied write.
 #[derive(Debug)]

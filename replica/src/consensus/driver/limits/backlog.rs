@@ -13,11 +13,12 @@
 //! ([`PAUSE_FACTOR_MAX`]). A follower that falls behind in spite of them stops reporting.
 
 use crate::consensus::driver::{Driver, Host};
-use protocol::internal::replica::{Backlog, ReplicaMessage, replica_message::Body};
+use protocol::proto::replica::replica_message::Body;
+use protocol::proto::replica::{Backlog, ReplicaMessage};
 use raft::{Instant, NodeId, Role};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use storage::internal::FORMAT_WITH_FORWARDING;
+use storage::format::FORMAT_WITH_FORWARDING;
 
 /// The longest pause, as a multiple of the job before it.
 const PAUSE_FACTOR_MAX: u32 = 3;

@@ -23,15 +23,13 @@
 use super::quota::Quota;
 use super::revision_times::RevisionTimes;
 use crate::consensus::driver::{Driver, Host, WriteOutcome, WriteWaiter};
-use protocol::internal::milliseconds;
-use protocol::internal::operations::SpaceNeed;
+use protocol::kv::milliseconds;
+use protocol::proto::operations::SpaceNeed;
 use raft::{Instant, Term};
 use std::time::Duration;
-use storage::internal::{
-    AGE_STEPS, Command, CompactionCause, FORMAT_WITH_HOLDS, FORMAT_WITH_TIMES, HistoryCommand, HistorySize, Hold,
-    Outcome,
-};
-use storage::state::FORMAT_WITH_TRANSACTIONS;
+use storage::format::{FORMAT_WITH_HOLDS, FORMAT_WITH_TIMES, FORMAT_WITH_TRANSACTIONS};
+use storage::payload::{Command, CompactionCause, HistoryCommand};
+use storage::state::{AGE_STEPS, HistorySize, Hold, Outcome};
 
 /// The number of compactions while as many revisions are written as are kept.
 const STEPS: u64 = 10;

@@ -6,7 +6,7 @@
 use crate::consensus::driver::{Driver, Host};
 use raft::{Instant, LogIndex};
 use std::time::Duration;
-use storage::internal::PurgeStep;
+use storage::wal::PurgeStep;
 
 /// How long the entries are kept for a follower or a backup that still needs them.
 const READERS_WAIT_MAX: Duration = Duration::from_secs(10);

@@ -16,7 +16,7 @@
 //! Caveat: a delete alone frees nothing. The deleted data stays readable until it is compacted, and
 //! takes space until RocksDB has rewritten its files.
 
-use protocol::internal::operations::SpaceNeed;
+use protocol::proto::operations::SpaceNeed;
 
 use crate::consensus::driver::WriteRefusal;
 

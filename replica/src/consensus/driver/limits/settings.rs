@@ -14,14 +14,15 @@
 use super::compaction::{Retention, SpaceLimits};
 use crate::consensus::driver::{Driver, Host, WriteRefusal};
 use bytes::Bytes;
-use protocol::internal::formats::human_bytes;
-use protocol::internal::operations;
-use protocol::internal::settings::{HEARTBEATS_PER_TIMEOUT_MIN, PRIORITY_DEFAULT, QUOTAS_MAX, Setting, SettingValues};
+use protocol::formats::human_bytes;
+use protocol::proto::operations;
+use protocol::settings::{HEARTBEATS_PER_TIMEOUT_MIN, PRIORITY_DEFAULT, QUOTAS_MAX, Setting, SettingValues};
 use raft::{Instant, LogIndex, LogPosition, NodeId, Role, Timing};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use storage::internal::{Command, FORMAT_WITH_SETTINGS, FORMAT_WITH_SHORTCUTS, QuotaKind, StoredSettings};
+use storage::format::{FORMAT_WITH_SETTINGS, FORMAT_WITH_SHORTCUTS};
+use storage::payload::{Command, QuotaKind, StoredSettings};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// An election takes two round trips and two writes to the disk. A lower timeout must leave time for

@@ -4,7 +4,7 @@
 //! only in comparison with another grade, so nothing happens while all members are equally slow.
 
 use crate::consensus::driver::{Driver, Host, ReadRefusal};
-use protocol::internal::replica::{Condition, Fitness};
+use protocol::proto::replica::{Condition, Fitness};
 use raft::{Instant, NodeId, Role};
 use std::time::Duration;
 

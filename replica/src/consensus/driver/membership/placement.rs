@@ -19,7 +19,7 @@
 use super::fitness::{Grade, Streak};
 use super::{Choice, PendingTransfer, TransferRefusal};
 use crate::consensus::driver::{Driver, Host};
-use protocol::internal::replica::Condition;
+use protocol::proto::replica::Condition;
 use raft::{Instant, LogIndex, NodeId, PeerProgress, Replication, Role};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -6,11 +6,12 @@
 //! result, and its fitness (`fitness.rs`). `placement.rs` chooses leaders from these reports.
 
 use crate::consensus::driver::{Driver, HOUSEKEEPING_INTERVAL, Host};
-use protocol::internal::replica::{Condition, Fitness, Probe, ProbeReply, ReplicaMessage, replica_message::Body};
+use protocol::proto::replica::replica_message::Body;
+use protocol::proto::replica::{Condition, Fitness, Probe, ProbeReply, ReplicaMessage};
 use raft::{Instant, NodeId, Role};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
-use storage::internal::FORMAT_WITH_SETTINGS;
+use storage::format::FORMAT_WITH_SETTINGS;
 
 pub(super) const PROBE_INTERVAL: Duration = HOUSEKEEPING_INTERVAL;
 /// A report or a reply counts for this long, so that a single lost probe changes nothing.

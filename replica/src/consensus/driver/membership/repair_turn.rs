@@ -9,10 +9,10 @@
 use super::fitness::Streak;
 use super::probes::PROBE_INTERVAL;
 use crate::consensus::driver::{Driver, Host};
-use protocol::internal::replica::Condition;
+use protocol::proto::replica::Condition;
 use raft::{Instant, NodeId, Role};
 use std::time::Duration;
-use storage::internal::FORMAT_WITH_SETTINGS;
+use storage::format::FORMAT_WITH_SETTINGS;
 
 /// The progress toward a repair, on the damaged node and on the leader.
 #[derive(Debug, Default)]

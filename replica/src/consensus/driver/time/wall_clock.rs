@@ -8,7 +8,8 @@ use crate::consensus::driver::{Driver, Host};
 use raft::{Instant, NodeId, Term};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use storage::internal::{Command, FORMAT_WITH_HOLDS, FORMAT_WITH_TIMES, HistoryCommand};
+use storage::format::{FORMAT_WITH_HOLDS, FORMAT_WITH_TIMES};
+use storage::payload::{Command, HistoryCommand};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Two clocks agree if they differ by at most this much. A reading of another voter is no more exact.

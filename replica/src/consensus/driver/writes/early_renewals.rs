@@ -19,8 +19,8 @@ use parking_lot::Mutex;
 use raft::{Entry, EntryKind, Instant, LogIndex, LogPosition, LogRange};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
-use storage::internal::{BatchDecoder, BatchItem, Command, LeaseBinding, Outcome, Put, named_leases};
-use storage::state::{AuditRecord, Engine, LeaseStatus, Right, StateReader};
+use storage::payload::{BatchDecoder, BatchItem, Command, LeaseBinding, Put};
+use storage::state::{AuditRecord, Engine, LeaseStatus, Outcome, Right, StateReader, named_leases};
 
 /// An early response checks the permissions for a lease's keys only up to this total size.
 const KEYS_BYTES_MAX: usize = 16 << 10;

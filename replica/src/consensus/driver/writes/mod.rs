@@ -12,10 +12,10 @@ pub(super) mod promises;
 
 use super::limits::scheduler::{Admitted, Cost, Demand, Offered};
 use super::{Driver, EntryWaiters, Host, ORPHAN_TIMEOUT, WriteRefusal, WriteRequest, WriteWaiter};
-use protocol::internal::CallerKey;
+use protocol::sharing::CallerKey;
 use raft::{Event, Instant, LogIndex, LogPosition, ProposeError, Role, Term};
 use std::time::Duration;
-use storage::internal::{Command, EncodedCommand, VALUES_IN_MEMORY_MAX};
+use storage::payload::{Command, EncodedCommand, VALUES_IN_MEMORY_MAX};
 
 const OVERLOAD_LOG_INTERVAL: Duration = Duration::from_secs(10);
 

@@ -5,10 +5,11 @@
 //! describes the cluster only as of the first promise beyond that index, and the age of a state counts from then.
 
 use crate::consensus::driver::{Driver, Host};
-use protocol::internal::replica::{ReplicaMessage, replica_message::Body};
+use protocol::proto::replica::ReplicaMessage;
+use protocol::proto::replica::replica_message::Body;
 use raft::{Event, Instant, LogIndex, Promise};
 use std::collections::VecDeque;
-use storage::internal::FORMAT_WITH_SHORTCUTS;
+use storage::format::FORMAT_WITH_SHORTCUTS;
 
 /// When this leader has first promised each index that it has not committed, in ascending order.
 #[derive(Default)]

@@ -3,8 +3,8 @@
 use super::*;
 use crate::serving::access::Requester;
 use raft::{Entry, EntryKind, LogIndex, Membership, Term};
-use storage::internal::{BatchEncoder, Command, EncodedCommand, Outcome, Put};
-use storage::state::{Bootstrap, Denied, MemoryEngine, Right, StateMachine};
+use storage::payload::{BatchEncoder, Command, EncodedCommand, Put};
+use storage::state::{Bootstrap, Denied, MemoryEngine, Outcome, Right, StateMachine};
 
 const LIMITS: RequestLimits = RequestLimits {
     key_bytes_max: 64,

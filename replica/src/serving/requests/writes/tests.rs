@@ -6,7 +6,7 @@ use super::super::{LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN, SESSION_TTL_MS_DEFAULT};
 use super::*;
 use bytes::Bytes;
 use prost::Message as _;
-use storage::internal::{InvalidCommand, KeyRange, LeaseLimits, Operation, RangeLimits, Transaction};
+use storage::payload::{InvalidCommand, KeyRange, LeaseLimits, Operation, RangeLimits, Transaction};
 use storage::state::{KeyValue, OperationOutcome, RangeOutcome, TransactionOutcome};
 use transport::{ClientLimits, REPLY_BYTES_MAX};
 use wire::put_request::Lease;

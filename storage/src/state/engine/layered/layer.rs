@@ -48,9 +48,6 @@ pub(super) struct Layer {
     ordered_rows: [AtomicUsize; Table::ALL.len()],
 }
 
-// Released versions have this trait, which the locks of parking_lot would remove.
-impl std::panic::RefUnwindSafe for Layer {}
-
 #[derive(Debug, Default)]
 pub(super) struct Rows {
     tables: [Vec<Row>; Table::ALL.len()],

@@ -75,10 +75,6 @@ pub struct Layered<B> {
     failure: OnceLock<EngineError>,
 }
 
-// Released versions have these traits, which the locks of parking_lot would remove.
-impl<B: std::panic::RefUnwindSafe> std::panic::RefUnwindSafe for Layered<B> {}
-impl<B: std::panic::UnwindSafe> std::panic::UnwindSafe for Layered<B> {}
-
 #[derive(Debug, Clone, Default)]
 struct Layers {
     active: Arc<Layer>,

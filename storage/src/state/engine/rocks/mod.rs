@@ -14,7 +14,6 @@ use database::{Access, DatabaseCursor, DatabaseSnapshot, counting_misses};
 use parking_lot::Mutex;
 use prefetch::Prefetcher;
 use std::fmt;
-use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,7 +23,6 @@ use std::time::{Duration, Instant};
 
 /// A node's RocksDB settings. They do not affect the stored data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RocksOptions {
     /// Memory for cached blocks, indexes and filters. At least 8 MiB. Default 256 MiB.
     pub block_cache_bytes: usize,
@@ -61,7 +59,6 @@ impl Default for RocksOptions {
 
 /// Statistics of the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct RocksStatistics {
     /// Bytes of all table files.
     pub disk_bytes: u64,
@@ -113,7 +110,7 @@ struct Shared {
     /// Whether the active layer should be flushed too.
     is_flush_wanted: AtomicBool,
     /// When the flush thread has begun its current step.
-    step_began: AssertUnwindSafe<Mutex<Option<Instant>>>,
+    step_began: Mutex<Option<Instant>>,
 }
 
 impl RocksEngine {
@@ -179,7 +176,6 @@ impl RocksEngine {
     }
 
     /// Returns how long the current step of a flush has taken so far. It does not wait for the disk.
-    #[doc(hidden)]
     #[must_use]
     pub fn flush_wait(&self) -> Duration {
         self.shared.step_began.lock().map_or(Duration::ZERO, |began| began.elapsed())
@@ -199,11 +195,8 @@ impl RocksEngine {
     fn open_as(directory: &Path, options: &RocksOptions, access: &Access) -> Result<RocksEngine, EngineError> {
         let database = Database::open_as(directory, options, access)?;
         let layered = Layered::new(database, options.write_buffer_bytes.clamp(1 << 20, 1 << 30));
-        let shared = Arc::new(Shared {
-            layered,
-            is_flush_wanted: AtomicBool::new(false),
-            step_began: AssertUnwindSafe::default(),
-        });
+        let shared =
+            Arc::new(Shared { layered, is_flush_wanted: AtomicBool::new(false), step_began: Mutex::default() });
         let is_read_only = matches!(access, Access::ReadOnly);
         let flusher = (!is_read_only).then(|| {
             let ((wake, woken), shared) = (sync_channel(1), shared.clone());

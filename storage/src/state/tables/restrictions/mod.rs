@@ -53,7 +53,6 @@ pub struct Restrictions {
 
 /// Why commands are refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum Restriction {
     /// A cut-over from etcd has begun.
     CuttingOver,
@@ -84,7 +83,6 @@ pub struct Migration {
 
 /// The phases of a migration, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_enums, reason = "internal")]
 pub enum MigrationPhase {
     /// The state is reserved for the migration, and is still empty.
     Claimed = 1,

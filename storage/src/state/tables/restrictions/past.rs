@@ -47,7 +47,6 @@ pub struct Fork {
 
 /// A revision that automatic compaction must keep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct Hold {
     /// The ID with which the hold is renewed and ended.
     pub id: u64,

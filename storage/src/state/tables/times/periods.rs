@@ -61,7 +61,6 @@ impl Date {
 
 /// A summary of the periods whose offsets are in doubt. It tells a restore what was learned after its chain had ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct Doubt {
     /// The log index at which the first of these periods begins.
     pub first_index: u64,

@@ -18,7 +18,6 @@ const ROWS: &[u8] = b"usage/";
 
 /// An amount of data, or the difference between two amounts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "internal")]
 pub struct Size {
     /// The number of keys.
     pub keys: i64,

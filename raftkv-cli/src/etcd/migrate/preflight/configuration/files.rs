@@ -42,7 +42,7 @@ impl ConfigurationFile {
 
     /// Also returns the paths of the files that this file includes.
     pub(super) fn read(path: &Path) -> Result<(ConfigurationFile, Vec<String>), Failure> {
-        let bytes = client::internal::small_file::read(path).map_err(|cause| Failure::named_file(path, &cause))?;
+        let bytes = pki::small_file::read(path).map_err(|cause| Failure::named_file(path, &cause))?;
         ConfigurationFile::parse(&bytes).map_err(|cause| {
             Failure::usage(format!("{} is not a configuration of etcd: {cause}", path.display()))
                 .with_next("give the file with etcd's ETCD_ variables, or the YAML file of its --config-file")

@@ -5,7 +5,7 @@
 //! address. A caller that nobody knows may send one command for free, and its next ones count as expensive until the
 //! first is applied.
 
-use protocol::internal::CallerKey;
+use protocol::sharing::CallerKey;
 use raft::Instant;
 use std::collections::BTreeMap;
 use std::sync::Arc;

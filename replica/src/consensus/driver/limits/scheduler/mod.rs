@@ -11,8 +11,7 @@ mod tests;
 mod window;
 
 use estimates::{Correction, Estimates};
-use protocol::internal::CallerKey;
-use protocol::internal::sharing::{FairQueue, QUANTUM};
+use protocol::sharing::{CallerKey, FairQueue, QUANTUM};
 use raft::Instant;
 use std::ops::AddAssign;
 use std::time::Duration;

@@ -3,10 +3,11 @@
 use super::held::HeldWrites;
 use super::pending::{Pending, PendingWrites};
 use crate::consensus::driver::{Driver, Host, ORPHAN_TIMEOUT, WriteRefusal, WriteRequest};
-use protocol::internal::replica::{Declined, ReplicaMessage, Writes, replica_message::Body};
+use protocol::proto::replica::replica_message::Body;
+use protocol::proto::replica::{Declined, ReplicaMessage, Writes};
 use raft::{Instant, NodeId, Role, Term};
 use std::time::Duration;
-use storage::internal::{BatchEncoder, ForwardTag};
+use storage::payload::{BatchEncoder, ForwardTag};
 
 /// A follower that has waited this long asks whether a message was lost.
 const PROBE_AFTER: Duration = Duration::from_millis(250);

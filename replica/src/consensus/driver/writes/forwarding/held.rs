@@ -6,7 +6,7 @@
 
 use crate::consensus::driver::limits::scheduler::{COMMAND_WORK, QUEUE_TIME};
 use crate::consensus::driver::{WriteRefusal, WriteRequest};
-use protocol::internal::sharing::FairQueue;
+use protocol::sharing::FairQueue;
 use raft::Instant;
 use std::time::Duration;
 

@@ -2,12 +2,13 @@
 
 use crate::consensus::driver::{Driver, Host, WriteRefusal, WriteRequest};
 use parking_lot::Mutex;
-use protocol::internal::replica::{Declined, Numbers, ReplicaMessage, Writes, replica_message::Body};
-use protocol::internal::{CallerKey, Source};
+use protocol::proto::replica::replica_message::Body;
+use protocol::proto::replica::{Declined, Numbers, ReplicaMessage, Writes};
+use protocol::sharing::{CallerKey, Source};
 use raft::{Instant, NodeId, Term};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use storage::internal::{EncodedCommand, ForwardTag};
+use storage::payload::{EncodedCommand, ForwardTag};
 
 /// What this node has received in the last term in which it was the leader.
 #[derive(Default)]

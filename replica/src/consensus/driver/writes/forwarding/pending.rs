@@ -5,7 +5,8 @@ use parking_lot::{Mutex, MutexGuard};
 use raft::{Entry, Instant, Term};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use storage::internal::{ForwardTag, Outcome};
+use storage::payload::ForwardTag;
+use storage::state::Outcome;
 
 /// The forwarded writes of one process, by number. The driver shares them with the apply thread.
 /// Whichever of the two removes a write calls its waiter.

@@ -34,7 +34,6 @@ impl ScrubPosition {
     }
 }
 
-#[doc(hidden)]
 impl RocksEngine {
     /// Reads about `bytes_max` bytes of rows from the disk.
     pub fn scrub(&self, position: &mut ScrubPosition, bytes_max: usize) -> Result<(), EngineError> {

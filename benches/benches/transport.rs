@@ -1,7 +1,7 @@
 //! Measures the transport alone: pipelined client calls, and messages between nodes, over real QUIC
 //! on loopback.
 //!
-//! `cargo run --release -p raftkv-transport --example echo [seconds]`
+//! `cargo bench --workspace --bench transport -- [seconds]`
 #![allow(
     clippy::print_stdout,
     clippy::unwrap_used,
@@ -9,17 +9,18 @@
 )]
 
 use bytes::Bytes;
+use pki::{Authority, ClusterId, Identity, IssuedCertificate, LEAF_VALIDITY, Validity};
+use protocol::proto::client as wire;
+use protocol::{PeerSet, Request, Response};
 use raft::{Body, Entry, EntryKind, LogIndex, LogPosition, Message, NodeId, Term};
-use raftkv_transport::proto::client as wire;
-use raftkv_transport::{
-    Authority, ClientConnection, ClientLimits, ClientListener, ClientService, ClusterId, Credentials, Identity,
-    Inbound, IssuedCertificate, LEAF_VALIDITY, PeerConfig, PeerLimits, PeerLinks, PeerSet, PeerTransport, Request,
-    Responder, Response, ScanResponder, SendError, Validity, WatchResponder,
-};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use transport::{
+    ClientConnection, ClientLimits, ClientListener, ClientService, Credentials, Inbound, PeerConfig, PeerLimits,
+    PeerLinks, PeerTransport, Responder, ScanResponder, SendError, WatchResponder,
+};
 
 const VALUE_BYTES: usize = 300;
 
@@ -124,9 +125,6 @@ async fn messages(authority: &Authority, payload_bytes: usize, duration: Duratio
 
 #[tokio::main]
 async fn main() {
-    if env!("RAFTKV_PROFILE") != "release" {
-        println!("warning: this is a development build, so the results are too slow; use --release");
-    }
     let seconds = std::env::args().nth(1).and_then(|text| text.parse().ok()).unwrap_or(3);
     let duration = Duration::from_secs(seconds);
     let authority = Authority::create(ClusterId::new("bench").unwrap()).unwrap();

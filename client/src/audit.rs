@@ -2,7 +2,6 @@
 //! (`docs/audit.md`).
 
 use crate::admin::error_of;
-use crate::admin::messages::{self, audit_request::Kind, request};
 use crate::client::{Client, Deadline, unexpected_response};
 use crate::error::Error;
 use crate::routing::policy::{Failure, Purpose};
@@ -11,9 +10,11 @@ use bytes::Bytes;
 use proof::{Endorsement, KeySet, Receipt, Trust};
 use prost::Message;
 pub use protocol::audit::{INTERVAL_MAX, INTERVAL_MIN};
+use protocol::proto::admin::audit_request::Kind;
+use protocol::proto::admin::{self as messages, request};
+use protocol::proto::client as wire;
+use protocol::{Request, Response};
 use std::time::Duration;
-use transport::proto::client as wire;
-use transport::{Request, Response};
 
 /// Enough for ten thousand changes of seven voters.
 const KEY_SETS_BYTES_MAX: usize = 256 << 20;
@@ -21,7 +22,6 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The key sets that one node has.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::exhaustive_structs, reason = "released")]
 pub struct KeySets {
     /// The cluster's name.
     pub cluster: String,
