@@ -26,10 +26,10 @@ TOOLS := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/raftkv/tools
 # rustup installs cargo here. A shell that was started before that does not have it in PATH yet.
 export PATH := $(PATH):$(HOME)/.cargo/bin
 
-# boot/ is a separate workspace, with its own profile and target directory. Its image is built for
+# crates/boot/ is a separate workspace, with its own profile and target directory. Its image is built for
 # the host's target, so the checks skip the image on hosts other than x86_64.
 BOOT_TARGET_DIR := $(RELEASE_TARGET_DIR)/boot
-BOOT := --locked --release --manifest-path boot/Cargo.toml --target-dir $(BOOT_TARGET_DIR)
+BOOT := --locked --release --manifest-path crates/boot/Cargo.toml --target-dir $(BOOT_TARGET_DIR)
 IS_X86_64 := $(filter x86_64,$(shell uname -m))
 
 .PHONY: $(RELEASE_TARGETS) help setup toolchain packaging build-dev demo boot boot-demo boot-run boot-check \
@@ -69,9 +69,9 @@ build-dev: toolchain ## Build raftkv and raftkv-cli with the development profile
 
 fmt: ## Format the code
 	cargo fmt --all
-	cargo fmt --manifest-path boot/Cargo.toml
+	cargo fmt --manifest-path crates/boot/Cargo.toml
 	@scripts/setup page
-	npm --prefix raftkv/tests/page run format --silent
+	npm --prefix tests/dashboard run format --silent
 
 clean: ## Remove raftkv's own build artifacts, but keep RocksDB and other libraries
 	cargo clean --workspace
@@ -90,11 +90,11 @@ check: lint instructions ## Run `make lint` and `make instructions`
 
 lint: toolchain ## Check formatting, lints, rustdoc, dependencies, scripts and workflows
 	@scripts/setup lints page python-library
-	npm --prefix raftkv/tests/page run check --silent
+	npm --prefix tests/dashboard run check --silent
 	cargo fmt --all --check
 	shellcheck .ci/run scripts/{chart,check-macos,check-packages,check-programs,demo-tour,fuzz,image,licenses,optimize,package,setup} \
-		scripts/{test,test-conformance,test-judge,test-robustness} testbed/world/guest/{init,install}
-	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache --target-version py315 --config 'src = []' scripts/bench-faults scripts/manual docs/examples raftkv/tests/deployment/containers raftkv/tests/ecosystem
+		scripts/{test,test-conformance,test-judge,test-robustness} tests/testbed/world/guest/{init,install}
+	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache --target-version py315 --config 'src = []' scripts/bench-faults scripts/manual docs/examples tests/containers tests/ecosystem
 	$(TOOLS)/python-lints/bin/mypy --strict --scripts-are-modules --cache-dir /dev/null --python-executable $(TOOLS)/python-library/bin/python \
 		scripts/bench-faults scripts/manual docs/examples
 	$(TOOLS)/actionlint/bin/actionlint .github/workflows/*.yml
@@ -112,7 +112,7 @@ record-instructions: setup ## Accept the current instruction counts
 check-advisories: ## Check the dependencies for security advisories (needs the internet)
 	@scripts/setup advisories
 	$(TOOLS)/cargo-deny/bin/cargo-deny --locked check advisories
-	$(TOOLS)/cargo-deny/bin/cargo-deny --locked --all-features --manifest-path boot/Cargo.toml check --config deny.toml advisories
+	$(TOOLS)/cargo-deny/bin/cargo-deny --locked --all-features --manifest-path crates/boot/Cargo.toml check --config deny.toml advisories
 
 check-macos: toolchain ## Type-check the CLI and the client for macOS (needs rustup)
 	scripts/check-macos
@@ -130,7 +130,7 @@ test-tools: toolchain ## Install a browser, etcd and other tools, and run the te
 
 test-page: build-dev ## Test the dashboard in a browser
 	@scripts/setup page browser
-	npm --prefix raftkv/tests/page test --silent
+	npm --prefix tests/dashboard test --silent
 
 test-metrics: build-dev ## Test the alerts and the Grafana dashboard with Prometheus (needs Go and root)
 	@scripts/setup prometheus testbed
@@ -138,15 +138,15 @@ test-metrics: build-dev ## Test the alerts and the Grafana dashboard with Promet
 
 test-runbooks: build-dev ## Run the manual's procedures on Debian machines (needs Go and root; ONLY)
 	@scripts/setup runbooks
-	python3 -B raftkv/tests/ecosystem/run.py runbooks "$(CARGO_TARGET_DIR)/debug" $(ONLY)
+	python3 -B tests/ecosystem/run.py runbooks "$(CARGO_TARGET_DIR)/debug" $(ONLY)
 
 test-deploy: deb ## Run `make test-runbooks` with the release build (needs Go and root; ONLY)
 	@scripts/setup runbooks
-	python3 -B raftkv/tests/ecosystem/run.py runbooks "$(CARGO_TARGET_DIR)/release" $(ONLY)
+	python3 -B tests/ecosystem/run.py runbooks "$(CARGO_TARGET_DIR)/release" $(ONLY)
 
 test-containers: image ## Run the image, the Compose file and the Helm chart (needs root; ONLY)
 	@scripts/setup network containers
-	unshare --net --mount --pid --fork --mount-proc python3 -B raftkv/tests/deployment/containers/run.py "$(CARGO_TARGET_DIR)/image" $(ONLY)
+	unshare --net --mount --pid --fork --mount-proc python3 -B tests/containers/run.py "$(CARGO_TARGET_DIR)/image" $(ONLY)
 
 ##@ Test compatibility
 
@@ -159,7 +159,7 @@ test-kubernetes: build ## Run a Kubernetes API server and kill the leader (needs
 
 test-ecosystem: build ## Migrate real programs from etcd under faults (needs Go and root; ONLY)
 	@scripts/setup ecosystem etcd old-etcd
-	python3 -B raftkv/tests/ecosystem/run.py ecosystem "$(CARGO_TARGET_DIR)/release" $(ONLY)
+	python3 -B tests/ecosystem/run.py ecosystem "$(CARGO_TARGET_DIR)/release" $(ONLY)
 
 test-upgrade: build ## Upgrade a cluster of each release under load, and roll it back
 	@scripts/setup released
@@ -248,6 +248,6 @@ boot-run: boot ## Boot three machines in QEMU, and keep them running until Enter
 	@$(BOOT_TARGET_DIR)/release/raftkv-boot-demo $(BOOT_TARGET_DIR)/release/raftkv-boot --hold
 
 boot-check:
-	cargo fmt --manifest-path boot/Cargo.toml --check
+	cargo fmt --manifest-path crates/boot/Cargo.toml --check
 	cargo clippy $(BOOT) $(if $(IS_X86_64),--features image) -- -D warnings
 	cargo clippy $(BOOT) --tests -- -D warnings

@@ -6,7 +6,7 @@ on:
   schedule:
     - cron: "17 5 * * *"
   pull_request:
-    paths: [Cargo.lock, boot/Cargo.lock, deny.toml]
+    paths: [Cargo.lock, crates/boot/Cargo.lock, deny.toml]
   workflow_call:
   workflow_dispatch:
 

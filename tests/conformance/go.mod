@@ -11,4 +11,4 @@ require (
 
 require raftkv/testbed v0.0.0
 
-replace raftkv/testbed => ../../../../testbed
+replace raftkv/testbed => ../testbed

@@ -3,8 +3,8 @@
 import sys
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[4]
-sys.path.append(str(ROOT / "raftkv/tests/ecosystem"))
+ROOT = Path(__file__).resolve().parents[2]
+sys.path.append(str(ROOT / "tests/ecosystem"))
 
 from pages import Page
 

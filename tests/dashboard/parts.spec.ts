@@ -1,14 +1,14 @@
 // Tests the dashboard's calculations without a browser.
 
 import { expect, test } from "@playwright/test";
-import { parse } from "../../src/api/http/dashboard/api.js";
-import { followedThrough } from "../../src/api/http/dashboard/health.js";
-import { History } from "../../src/api/http/dashboard/history.js";
-import { indented } from "../../src/api/http/dashboard/json.js";
-import { after, display, escaped, unescaped } from "../../src/api/http/dashboard/keys.js";
-import { queueName, queueOf } from "../../src/api/http/dashboard/locks.js";
-import { headlineOf, noteworthy, summarize } from "../../src/api/http/dashboard/messages.js";
-import { sentence } from "../../src/api/http/dashboard/text.js";
+import { parse } from "../../raftkv/src/api/http/dashboard/api.js";
+import { followedThrough } from "../../raftkv/src/api/http/dashboard/health.js";
+import { History } from "../../raftkv/src/api/http/dashboard/history.js";
+import { indented } from "../../raftkv/src/api/http/dashboard/json.js";
+import { after, display, escaped, unescaped } from "../../raftkv/src/api/http/dashboard/keys.js";
+import { queueName, queueOf } from "../../raftkv/src/api/http/dashboard/locks.js";
+import { headlineOf, noteworthy, summarize } from "../../raftkv/src/api/http/dashboard/messages.js";
+import { sentence } from "../../raftkv/src/api/http/dashboard/text.js";
 
 test("the history has no duplicates, shows its gaps, and ends after an hour", () => {
   const load = { rate: 1, p50: null, p99: null };

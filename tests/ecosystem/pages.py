@@ -7,7 +7,7 @@ import re
 import textwrap
 from pathlib import Path
 
-CHECKOUT = Path(__file__).resolve().parents[3]
+CHECKOUT = Path(__file__).resolve().parents[2]
 BLOCK = re.compile(r"^ *```(\w*)\n(.*?)^ *```$", re.MULTILINE | re.DOTALL)
 NUMBERED_LIST = re.compile(r"^1\. .*\n(?:(?:\d+\. .*| +.*|)\n)*", re.MULTILINE)
 # Every other language counts as a procedure, so that a block cannot hide behind a new name.

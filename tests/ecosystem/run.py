@@ -63,7 +63,7 @@ def main(suite, directory, *names):
     if suite == "runbooks" and not names and all(results):
         left_out = runbooks.left_out()
         for procedure in left_out:
-            print(f"No scenario in raftkv/tests/ecosystem/runbooks/ performs {procedure}")
+            print(f"No scenario in tests/ecosystem/runbooks/ performs {procedure}")
         results.append(report("every_procedure_is_performed", not left_out))
     # scripts/test reads the same format from Rust's tests.
     verdict, passed = "ok" if all(results) else "FAILED", sum(results)

@@ -92,6 +92,6 @@ require (
 	sigs.k8s.io/yaml v1.6.0 // indirect
 )
 
-replace raftkv/testbed => ../../../../testbed
+replace raftkv/testbed => ../testbed
 
 tool go.etcd.io/etcd/tests/v3/antithesis/test-template/robustness/traffic

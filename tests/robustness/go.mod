@@ -25,4 +25,4 @@ require (
 	raftkv/testbed v0.0.0
 )
 
-replace raftkv/testbed => ../../../testbed
+replace raftkv/testbed => ../testbed

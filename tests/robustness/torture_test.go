@@ -92,7 +92,7 @@ func TestKnownFailuresNameExistingStepsAndNeverExcuseSafetyOrAccess(t *testing.T
 }
 
 func TestTheIntruderKnowsEveryForbiddenOperation(t *testing.T) {
-	matrix, err := os.ReadFile("../security/matrix/expected.txt")
+	matrix, err := os.ReadFile("../../raftkv/tests/security/matrix/expected.txt")
 	denied := regexp.MustCompile(`(?m)^(\w+) +ud\S\S `).FindAllStringSubmatch(string(matrix), -1)
 	if len(denied) == 0 {
 		t.Fatalf("the matrix has no denials: %v", err)

@@ -1,4 +1,4 @@
-//! The requests with which `raftkv-cli` migrates from etcd (`protocol/proto/control.proto`). They are
+//! The requests with which `raftkv-cli` migrates from etcd (`crates/protocol/proto/control.proto`). They are
 //! not part of the public API.
 
 use super::error_of;

@@ -1,5 +1,5 @@
 //! Cluster administration, and maintenance requests to a single node
-//! (`protocol/proto/admin.proto`).
+//! (`crates/protocol/proto/admin.proto`).
 
 pub(crate) mod access;
 mod control;

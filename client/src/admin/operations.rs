@@ -1,4 +1,4 @@
-//! The requests of `protocol/proto/operations.proto`. They are not part of the public API.
+//! The requests of `crates/protocol/proto/operations.proto`. They are not part of the public API.
 
 use super::status::{Member, MemberStatus, PROBE_TIMEOUT, Status};
 use crate::client::{Client, unexpected_response};

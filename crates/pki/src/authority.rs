@@ -255,7 +255,7 @@ impl Authority {
         Ok(if is_issuer { certificate + &self.certificate.pem() } else { certificate })
     }
 
-    /// Signs an order to a node (`protocol/proto/admin.proto`).
+    /// Signs an order to a node (`crates/protocol/proto/admin.proto`).
     ///
     /// # Errors
     /// When the cryptographic library fails.

@@ -1,4 +1,4 @@
-//! The bodies of frames, generated from `protocol/proto/*.proto`. The fields are documented there.
+//! The bodies of frames, generated from `crates/protocol/proto/*.proto`. The fields are documented there.
 
 /// The client protocol: `proto/client.proto`.
 pub mod client {

@@ -1,5 +1,5 @@
 //! Schedules the comparisons of this node's state with the other members' states
-//! (`replica/src/maintenance/consistency.rs`).
+//! (`crates/replica/src/maintenance/consistency.rs`).
 //!
 //! Any node can start a round of comparisons, and does so when its check interval has elapsed. A
 //! node that is asked for its hashes joins the round, asks the other nodes for their hashes, and

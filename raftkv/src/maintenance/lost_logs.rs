@@ -1,5 +1,5 @@
 //! Carries the notices with which a leader starts the repair of a member that has lost its log
-//! (`replica/src/consensus/driver/lost_logs.rs`).
+//! (`crates/replica/src/consensus/driver/lost_logs.rs`).
 
 use crate::node::host::LostLog;
 use crate::service::executor::Executor;

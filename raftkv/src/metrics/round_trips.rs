@@ -1,7 +1,7 @@
 //! Measures the round-trip time to each peer, without sending additional messages.
 //!
 //! Each message from a peer carries the newest timestamp that the peer has received from this node
-//! (see `replica/src/consensus/driver/timestamp_echoes.rs`). A follower responds to a leader's message
+//! (see `crates/replica/src/consensus/driver/timestamp_echoes.rs`). A follower responds to a leader's message
 //! immediately, or as soon as the entries in the message are on disk. The age of the timestamp in a
 //! response is therefore the round-trip time, which under load includes the follower's fdatasync.
 

@@ -168,7 +168,7 @@ async fn an_export_and_a_scan_go_on_though_compactions_overtake_them() {
 }
 
 /// Takes minutes, because the shortest allowed age is one minute. The rule itself is tested with
-/// simulated clocks in `replica/tests/space.rs`.
+/// simulated clocks in `crates/replica/tests/space.rs`.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: make test-long"]
 async fn the_leader_lets_go_of_what_is_older_than_an_age() {

@@ -1,5 +1,5 @@
 //! The client of the test bed, for tests that need more than loopback
-//! (`docs/decisions/0039-test-bed.md`). `testbed/bed/protocol.go` describes the faults.
+//! (`docs/decisions/0039-test-bed.md`). `tests/testbed/bed/protocol.go` describes the faults.
 
 use super::{Cluster, TestNode, cli_binary, stderr, tool};
 use serde::Serialize;

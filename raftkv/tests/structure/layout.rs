@@ -6,8 +6,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The crates whose folders are checked.
-const CRATES: &[&str] =
-    &["client", "pki", "protocol", "raftkv", "raftkv-cli", "replica", "sim", "storage", "transport"];
+const CRATES: &[&str] = &[
+    "client",
+    "crates/pki",
+    "crates/protocol",
+    "crates/replica",
+    "raftkv",
+    "raftkv-cli",
+    "tests/sim",
+    "storage",
+    "transport",
+];
 
 const ENTRIES_MAX: usize = 15;
 

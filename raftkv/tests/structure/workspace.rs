@@ -114,7 +114,18 @@ const EDGES: &[(&str, &[&str])] = &[
 const CORE_DEPENDENCIES: &[&str] = &["bytes"];
 
 /// Folders without a package that `docs/architecture.md` must still mention.
-const OTHER_FOLDERS: &[&str] = &["deploy", "docs", "scripts", "testbed"];
+const OTHER_FOLDERS: &[&str] = &[
+    "deploy",
+    "docs",
+    "scripts",
+    "tests/conformance",
+    "tests/containers",
+    "tests/dashboard",
+    "tests/ecosystem",
+    "tests/judge",
+    "tests/robustness",
+    "tests/testbed",
+];
 
 /// Folders that tools create. Their files are not part of the workspace.
 const FOLDERS_NOT_SEARCHED: &[&str] = &["target", "node_modules"];
@@ -177,7 +188,7 @@ fn the_deterministic_crates_need_no_async_runtime() {
 fn replica_has_no_sockets_threads_or_clocks() {
     const WORLD: &[&str] = &["std::net::Udp", "std::net::Tcp", "std::thread", "Instant::now", "SystemTime", "std::fs"];
     let mut wrong = Vec::new();
-    for path in sources(&root().join("replica/src")) {
+    for path in sources(&root().join("crates/replica/src")) {
         let text = fs::read_to_string(&path).expect("a source is readable");
         let code = text.split("#[cfg(test)]").next().expect("a split has a first part");
         let code: Vec<&str> = code.lines().filter(|line| !line.trim_start().starts_with("//")).collect();

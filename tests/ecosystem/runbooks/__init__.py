@@ -30,7 +30,7 @@ def left_out():
 
     paths = [CHECKOUT / "docs/operations.md", CHECKOUT / "docs/bootstrap.md"]
     paths += sorted(CHECKOUT.glob("docs/operations/*.md"))
-    # The tests in raftkv/tests/deployment/containers/ perform the procedures of containers.md,
+    # The tests in tests/containers/ perform the procedures of containers.md,
     # and raftkv/tests/manual/undo.rs performs those of undo.md.
     pages = [Page(str(it.relative_to(CHECKOUT))) for it in paths if it.name not in ("containers.md", "undo.md")]
     return [procedure for page in pages for procedure in page.left_out()]

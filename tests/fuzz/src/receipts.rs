@@ -5,9 +5,9 @@ use std::fmt::{Debug, Display};
 use std::str::FromStr;
 use std::sync::LazyLock;
 
-const KEYS: &str = include_str!("../../proof/tests/released/cluster.keys");
-const RECEIPT: &str = include_str!("../../proof/tests/released/color.receipt");
-const DOUBLE_VOTE: &str = include_str!("../../proof/tests/released/double-vote.txt");
+const KEYS: &str = include_str!("../../../crates/proof/tests/released/cluster.keys");
+const RECEIPT: &str = include_str!("../../../crates/proof/tests/released/color.receipt");
+const DOUBLE_VOTE: &str = include_str!("../../../crates/proof/tests/released/double-vote.txt");
 
 /// The sample's keys, its receipt, and the only statement that they have signed.
 static GENUINE: LazyLock<(Trust, Receipt, Attestation)> = LazyLock::new(|| {

@@ -2,7 +2,7 @@
 //! occurs.
 //!
 //! [`SOMETIMES`] lists the events that must occur at least once in a large enough set of seeds.
-//! So must each kind of fault, and each command and outcome (`commands`). `sim/tests/seeds.rs` and the simulator program
+//! So must each kind of fault, and each command and outcome (`commands`). `tests/sim/tests/seeds.rs` and the simulator program
 //! enforce this.
 
 use crate::faults::FaultKind;

@@ -1,4 +1,4 @@
-//! Maintenance requests (`protocol/proto/admin.proto`): each request and its reply use a separate
+//! Maintenance requests (`crates/protocol/proto/admin.proto`): each request and its reply use a separate
 //! stream, so a long request or a large reply delays nothing else.
 
 use crate::client::codec::kind;

@@ -1,4 +1,4 @@
-//! The client of the test bed. `testbed/bed/protocol.go` defines its messages.
+//! The client of the test bed. `tests/testbed/bed/protocol.go` defines its messages.
 
 use crate::supervised;
 use anyhow::{Context, bail, ensure};

@@ -9,7 +9,7 @@
 //! - It lifts a fence only after the cluster has recorded that the attempt is abandoned.
 //! - It releases the leases only after it has seen etcd stopped.
 //!
-//! `sim/tests/cut_over/` runs it against a model of etcd.
+//! `tests/sim/tests/cut_over/` runs it against a model of etcd.
 
 use crate::proto::control::cut_over::Kind;
 use crate::proto::control::{Attempt, CutOver, Empty, Stage};

@@ -1,4 +1,4 @@
-//! What a node derives from the notes of a migration (`protocol/src/migration/notes.rs`), and its
+//! What a node derives from the notes of a migration (`crates/protocol/src/migration/notes.rs`), and its
 //! decision that etcd has stopped.
 
 use prost::Message;

@@ -1,4 +1,4 @@
-//! Executes the requests about alarms, settings, quotas and the migration from etcd (`protocol/proto/control.proto`).
+//! Executes the requests about alarms, settings, quotas and the migration from etcd (`crates/protocol/proto/control.proto`).
 //! The gate has checked the sender's permission on a current state.
 
 pub use super::access_change::copy_password;

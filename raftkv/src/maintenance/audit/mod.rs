@@ -1,4 +1,4 @@
-//! Schedules a node's steps in auditing (`replica/src/maintenance/audit/`), and serves proofs.
+//! Schedules a node's steps in auditing (`crates/replica/src/maintenance/audit/`), and serves proofs.
 //!
 //! | file | contents |
 //! |---|---|

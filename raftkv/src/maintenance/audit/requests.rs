@@ -1,4 +1,4 @@
-//! Handles audit requests (`protocol/proto/admin.proto`).
+//! Handles audit requests (`crates/protocol/proto/admin.proto`).
 //!
 //! The members' public keys, votes, checkpoints and consistency proofs reveal nothing about the
 //! data, so every client may read them. To get the receipt for a write, a client needs permission

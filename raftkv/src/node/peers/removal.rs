@@ -1,5 +1,5 @@
 //! Follows the peers' responses, which tell a node that it was removed while it was down
-//! (`replica/src/cluster/removal.rs`).
+//! (`crates/replica/src/cluster/removal.rs`).
 
 use crate::node::blocking::blocking;
 use protocol::Reception;

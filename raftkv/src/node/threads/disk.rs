@@ -1,6 +1,6 @@
 //! The disk thread, which watches the free space and checks that the disk still accepts writes.
 //!
-//! It tells the driver how much room there is above the reserve (`replica/src/disk/reserve.rs`).
+//! It tells the driver how much room there is above the reserve (`crates/replica/src/disk/reserve.rs`).
 //! The thread also keeps the ballast at its size (`config/volume/ballast.rs`).
 
 use super::space::is_stopped;

@@ -3,7 +3,7 @@
 //! because one step of reclaiming can take a long time.
 //!
 //! The space thread samples the size once a second. It reports the sample to the driver (`quota.rs`
-//! and `compaction.rs` in `replica/src/consensus/driver/limits/`), and tells RocksDB whether to throttle RocksDB
+//! and `compaction.rs` in `crates/replica/src/consensus/driver/limits/`), and tells RocksDB whether to throttle RocksDB
 //! compactions. A scan *pins* its revision, which keeps the data of that revision from being
 //! reclaimed. If disk space is low, the space thread releases the pins on revisions that have been
 //! compacted, because writes take priority over scans. The reclaim thread runs the reclaimer's

@@ -8,7 +8,7 @@
 //!                                                                         state
 //! ```
 //!
-//! The table of watchers and their tasks are in `replica/src/serving/watch/`.
+//! The table of watchers and their tasks are in `crates/replica/src/serving/watch/`.
 //!
 //! The state machine queues the changes that it applies, with their values
 //! (`storage/src/state/read/handover.rs`). The apply thread then sends a notification, if there are

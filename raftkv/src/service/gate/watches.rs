@@ -1,4 +1,4 @@
-//! Runs the watches of all APIs (`replica/src/serving/watch/task.rs`).
+//! Runs the watches of all APIs (`crates/replica/src/serving/watch/task.rs`).
 
 use super::Ticket;
 use crate::node::watch_event::SharedEvent;

@@ -55,7 +55,7 @@ async fn receipts_and_audits() {
     let mut command = cluster.cli_at("");
     command.current_dir(
         PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo runs the test"))
-            .join("../proof/tests/released"),
+            .join("../crates/proof/tests/released"),
     );
     transcript.run(command, &["audit", "verify", "double-vote.txt", "--trust", "cluster.keys"]);
     transcript.check("audit-verify");

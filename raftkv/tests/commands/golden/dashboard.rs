@@ -1,4 +1,4 @@
-//! Tests the output of `dashboard`. `raftkv/tests/page/` tests the dashboard itself.
+//! Tests the output of `dashboard`. `tests/dashboard/` tests the dashboard itself.
 
 use super::running::Running;
 use super::transcript::Transcript;

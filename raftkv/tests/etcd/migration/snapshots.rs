@@ -1,7 +1,7 @@
 //! Tests `raftkv restore` with snapshots of etcd, and the passwords that `migrate` takes from them.
 //! `make test-ecosystem` also compares the responses with those of a restored etcd.
 
-#[path = "../../../../fuzz/src/etcd_snapshots/builder.rs"]
+#[path = "../../../../tests/fuzz/src/etcd_snapshots/builder.rs"]
 mod builder;
 
 use super::plain_etcd::{PlainEtcd, VERSIONS, migrate, output};

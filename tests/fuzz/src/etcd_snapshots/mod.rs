@@ -1,4 +1,4 @@
-//! Snapshots of etcd. `backup/src/etcd/` describes their layout.
+//! Snapshots of etcd. `crates/backup/src/etcd/` describes their layout.
 
 mod builder;
 

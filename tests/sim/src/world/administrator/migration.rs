@@ -1,7 +1,7 @@
 //! Draws the next command of a migration.
 //!
 //! The choice depends only on the newest committed state, while earlier commands may still be on their
-//! way. Many commands therefore arrive too late or twice, and must be refused. `sim/tests/cut_over/` runs
+//! way. Many commands therefore arrive too late or twice, and must be refused. `tests/sim/tests/cut_over/` runs
 //! the decisions of the real command-line client instead.
 
 use super::Administrator;
