@@ -65,7 +65,7 @@ impl<H: Host> Driver<H> {
 
     fn is_expiry_in_flight(&self) -> bool {
         let term = self.node.status().term;
-        self.expiry.in_flight.is_some_and(|it| it.term == term && it.position.index > self.applied)
+        self.expiry.in_flight.is_some_and(|it| it.term == term && it.position.index > self.applying.applied())
     }
 
     /// Proposes to expire the leases and sessions that are due.

@@ -35,7 +35,7 @@ impl<H: Host> Driver<H> {
         if let Some(announced) = announced {
             let status = self.node.status();
             if status.leader == Some(from) && status.term == announced.term {
-                self.freshness.on_leader_commit(announced, self.applied, self.node.log());
+                self.freshness.on_leader_commit(announced, self.applying.applied(), self.node.log());
             }
         }
     }
@@ -93,7 +93,7 @@ impl<H: Host> Driver<H> {
         let status = self.node.status();
         if let Some(at) = self.last_complete_at(now, status.commit) {
             let announced = LeaderCommit { at, term: status.term, commit: status.commit };
-            self.freshness.on_leader_commit(announced, self.applied, self.node.log());
+            self.freshness.on_leader_commit(announced, self.applying.applied(), self.node.log());
         }
     }
 }

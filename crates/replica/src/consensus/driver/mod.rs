@@ -9,13 +9,13 @@
 //! entry and requests one read index for all collected reads. More requests arrive while the log
 //! thread is busy with an fdatasync, so batches grow with the load.
 //!
+//! The driver keeps its state in parts, such as `Proposals`, `Reads`, `Applying` and `LogSpace`. A part has
+//! private fields and never sees the driver, which passes the results of one part to the next.
+//!
 //! Invariants:
 //! - A write's *waiter*, the callback that responds to the client, is called exactly once. Either
 //!   the apply thread calls it with the result, or the driver calls it. The driver reports a
 //!   rejection if the write certainly did not enter the log, and "outcome unknown" otherwise.
-//! - Entries with waiters have ascending indexes. A new proposal replaces older proposals at the
-//!   same or a higher index.
-//! - At most one apply job is in progress, and each job starts where the previous job ended.
 //! - A read is served only after its read index is applied.
 
 mod applying;
@@ -54,6 +54,7 @@ pub use membership::{
 pub use writes::early_renewals::EarlyRenewals;
 pub use writes::forwarding::PendingWrites;
 
+use applying::progress::Applying;
 use audit::votes::Votes;
 use expiry::LeaseExpiry;
 use format::Formats;
@@ -61,7 +62,7 @@ use freshness::FreshnessTracker;
 use limits::backlog::Backlogs;
 use limits::compaction::Space;
 use limits::log_purge::LogPurge;
-use limits::log_retention::LogRetention;
+use limits::log_space::LogSpace;
 use limits::scheduler::Scheduler;
 use limits::settings::Settings;
 use membership::MembershipChanges;
@@ -70,16 +71,16 @@ use membership::placement::Placement;
 use membership::probes::Probes;
 use membership::repair_turn::RepairTurn;
 use membership::snapshot_sender::SnapshotSender;
-use raft::{Actions, Changed, DropReason, Event, Instant, LogIndex, LogRange, Node, Role};
-use std::collections::{BTreeMap, VecDeque};
+use raft::{Actions, Changed, DropReason, Event, Instant, LogRange, Node, Role};
+use reads::Reads;
 use std::time::Duration;
-use storage::payload::BatchEncoder;
 use time::ClusterClock;
 use time::wall_clock::WallClocks;
 use timestamp_echoes::TimestampEchoes;
 use writes::early_renewals::Renewals;
 use writes::forwarding::{Incoming, Outgoing};
 use writes::promises::OpenPromises;
+use writes::proposals::Proposals;
 
 /// How long a write may wait on a node that lost leadership before its outcome is reported as
 /// unknown.
@@ -95,29 +96,10 @@ pub struct Driver<H> {
     config: DriverConfig,
     sizes: DriverSizes,
     actions: Actions,
-    batch: BatchEncoder,
-    batch_waiters: Vec<WriteWaiter>,
-    /// See [`EntryWaiters::repeatable`].
-    batch_repeatable: Vec<usize>,
-    /// The cost of the batched commands.
-    batch_cost: Cost,
-    /// How many values these commands may hold in memory when they are applied.
-    batch_values_in_memory: u32,
-    proposed: VecDeque<EntryWaiters>,
-    batched_reads: Vec<ReadWaiter>,
-    batched_lease_reads: Vec<ReadWaiter>,
-    reads_awaiting_index: BTreeMap<u64, Vec<ReadWaiter>>,
-    reads_awaiting_apply: BTreeMap<LogIndex, Vec<ReadWaiter>>,
-    read_token: u64,
-    apply_waiting: LogRange,
-    apply_in_flight: bool,
-    /// The cost of the writes with waiters in the current apply job.
-    applying_cost: Cost,
-    applied: LogIndex,
-    flushed: LogIndex,
-    log_bytes: u64,
-    compacting: bool,
-    retention: LogRetention,
+    proposals: Proposals,
+    reads: Reads,
+    applying: Applying,
+    log_space: LogSpace,
     log_purge: LogPurge,
     housekeeping_at: Instant,
     dropped_messages: u64,
@@ -128,7 +110,7 @@ pub struct Driver<H> {
     formats: Formats,
     votes: Votes,
     space: Space,
-    /// The facts of the state as of `applied`.
+    /// The facts of the state as of the last applied entry.
     facts: StateFacts,
     clock: ClusterClock,
     wall_clocks: WallClocks,
@@ -161,6 +143,7 @@ impl<H: Host> Driver<H> {
         let formats = Formats::new(config.format_max, facts.format);
         let space = Space::new(config.space);
         let outgoing = Outgoing::new(config.first_timestamp);
+        let log_space = LogSpace::new(log_bytes, &config);
         let sizes = DriverSizes::default();
         let mut driver = Driver {
             node,
@@ -168,25 +151,10 @@ impl<H: Host> Driver<H> {
             config,
             sizes,
             actions: Actions::default(),
-            batch: BatchEncoder::new(),
-            batch_waiters: Vec::new(),
-            batch_repeatable: Vec::new(),
-            batch_cost: Cost::default(),
-            batch_values_in_memory: 0,
-            proposed: VecDeque::new(),
-            batched_reads: Vec::new(),
-            batched_lease_reads: Vec::new(),
-            reads_awaiting_index: BTreeMap::new(),
-            reads_awaiting_apply: BTreeMap::new(),
-            read_token: 0,
-            apply_waiting: LogRange { first: applied.next(), last: applied },
-            apply_in_flight: false,
-            applying_cost: Cost::default(),
-            applied,
-            flushed: applied,
-            log_bytes,
-            compacting: false,
-            retention: LogRetention::default(),
+            proposals: Proposals::default(),
+            reads: Reads::default(),
+            applying: Applying::new(applied),
+            log_space,
             log_purge: LogPurge::default(),
             housekeeping_at: now + HOUSEKEEPING_INTERVAL,
             dropped_messages: 0,
@@ -252,17 +220,17 @@ impl<H: Host> Driver<H> {
             Input::Write(request) => self.on_write(now, request),
             Input::ForwardableWrite(request) => self.on_forwardable(now, request),
             Input::Replica { from, message, permit: _permit } => self.on_replica_message(now, from, message),
-            Input::Read(waiter) => self.batched_reads.push(waiter),
-            Input::LeaseRead(waiter) => self.batched_lease_reads.push(waiter),
+            Input::Read(waiter) => self.reads.collect(waiter),
+            Input::LeaseRead(waiter) => self.reads.collect_for_lease(waiter),
             Input::Durable { mark, hard_state_sequence, log_bytes } => {
-                self.log_bytes = log_bytes;
+                self.log_space.on_resized(log_bytes);
                 self.step(now, Event::Durable { mark, hard_state_sequence });
             }
             Input::Applied { index, flushed, facts, settings } => {
                 self.follow_settings(now, settings);
                 self.on_applied(now, index, flushed, facts);
             }
-            Input::Flushed { index } => self.flushed = self.flushed.max(index),
+            Input::Flushed { index } => self.applying.on_flushed(index),
             Input::Loaded { peer, entries } => self.step(now, Event::Loaded { peer, entries }),
             Input::SnapshotSent { peer, position } => self.step(now, Event::SnapshotSent { peer, position }),
             Input::SnapshotFetched { position, membership } => {
@@ -275,8 +243,7 @@ impl<H: Host> Driver<H> {
             }
             Input::SnapshotInstalled { position, log_bytes } => self.on_installed(now, position, log_bytes),
             Input::Compacted { position, log_bytes } => {
-                self.compacting = false;
-                self.log_bytes = log_bytes;
+                self.log_space.on_compacted(log_bytes);
                 // While a snapshot replaces the log, the core's log does not change. It starts
                 // after the snapshot anyway.
                 if !self.node.status().installing_snapshot {
@@ -309,8 +276,10 @@ impl<H: Host> Driver<H> {
             Input::FreeSpace(waiter) => waiter(self.space.quota.free_bytes()),
             Input::Symptoms(symptoms) => self.on_symptoms(now, *symptoms),
             Input::LogDamaged => self.on_damaged_log(),
-            Input::RetainLog(bytes) => self.retain_log_up_to(bytes),
-            Input::KeepLog { backup, index, waiter } => waiter(self.keep_log_for_backup(now, backup, index)),
+            Input::RetainLog(bytes) => self.log_space.retain_up_to(bytes),
+            Input::KeepLog { backup, index, waiter } => {
+                waiter(self.log_space.keep_for_backup(now, backup, index, &self.node))
+            }
             Input::PurgeLog(waiter) => self.on_purge_request(waiter),
             Input::PurgeStepDone { log_bytes } => self.on_purge_step(log_bytes),
             Input::ChangeAudit { edit, waiter } => self.on_audit_edit(now, *edit, waiter),
@@ -332,14 +301,10 @@ impl<H: Host> Driver<H> {
         self.report_backlog(now);
         self.answer_renewals_early(now);
         self.expire_due(now);
-        if !self.batched_reads.is_empty() {
-            let reads = std::mem::take(&mut self.batched_reads);
-            let token = self.register_reads(reads);
+        if let Some(token) = self.reads.start() {
             self.step(now, Event::Read { token });
         }
-        if !self.batched_lease_reads.is_empty() {
-            let reads = std::mem::take(&mut self.batched_lease_reads);
-            let token = self.register_reads(reads);
+        if let Some(token) = self.reads.start_for_lease() {
             // Another voter may already use a lower election timeout than this node knows of.
             self.step(
                 now,
@@ -361,7 +326,8 @@ impl<H: Host> Driver<H> {
             self.complete_membership_changes(now);
             self.raise_format(now);
             self.advance_purge(now);
-            self.compact_log(now);
+            let is_short_of_disk = !self.space.low_disks.is_empty();
+            self.log_space.compact_if_large(now, &self.node, &self.applying, is_short_of_disk, &mut self.host);
             self.compare_fitness(now);
             self.follow_repair_turn(now);
             self.check_snapshot_sender(now);
@@ -386,24 +352,11 @@ impl<H: Host> Driver<H> {
     /// Fails all pending requests. Call this before dropping the driver.
     pub fn close(&mut self) {
         self.outgoing.close();
-        for waiter in self.batch_waiters.drain(..) {
-            waiter(Err(WriteRefusal::Stopping));
-        }
         for request in self.scheduler.drain() {
             (request.waiter)(Err(WriteRefusal::Stopping));
         }
-        for entry in self.proposed.drain(..) {
-            for waiter in entry.waiters {
-                waiter(Err(WriteRefusal::OutcomeUnknown));
-            }
-        }
-        let asked = std::mem::take(&mut self.reads_awaiting_index).into_values();
-        let indexed = std::mem::take(&mut self.reads_awaiting_apply).into_values();
-        for waiter in
-            asked.chain(indexed).flatten().chain(self.batched_reads.drain(..)).chain(self.batched_lease_reads.drain(..))
-        {
-            waiter(Err(ReadRefusal::Stopping));
-        }
+        self.proposals.close();
+        self.reads.close();
         self.close_membership_changes();
     }
 
@@ -443,22 +396,22 @@ impl<H: Host> Driver<H> {
             self.host.committed(index);
         }
         if let Some(range) = actions.apply.take() {
-            assert_eq!(range.first, self.apply_waiting.last.next(), "apply ranges are consecutive");
-            self.apply_waiting.last = range.last;
+            self.applying.on_committed(range);
             self.backlogs.on_committed(now);
             self.apply_more(now);
         }
         for ready in actions.reads.drain(..) {
-            self.on_read_index(ready);
-        }
-        for token in actions.reads_refused.drain(..) {
-            let leader = self.node.status().leader;
-            for waiter in self.reads_awaiting_index.remove(&token).unwrap_or_default() {
-                waiter(Err(ReadRefusal::NotLeader { leader }));
+            if let Some(waiters) = self.reads.on_index(ready, self.applying.applied()) {
+                self.host.serve(waiters);
             }
         }
+        for token in actions.reads_refused.drain(..) {
+            self.reads.refuse(token, ReadRefusal::NotLeader { leader: self.node.status().leader });
+        }
         if changed.is_some() {
-            self.refuse_uncommitted_reads();
+            // A read index may have been a promise, and the next leader's log may never reach it.
+            let status = self.node.status();
+            self.reads.refuse_after(status.commit, ReadRefusal::NotLeader { leader: status.leader });
         }
         for load in actions.load.drain(..) {
             self.host.load(load);
@@ -468,8 +421,7 @@ impl<H: Host> Driver<H> {
             self.host.fetch_snapshot(fetch);
         }
         if let Some(install) = actions.install_snapshot.take() {
-            // The snapshot has everything that was committed and not applied yet.
-            self.apply_waiting.last = self.apply_waiting.first.previous();
+            self.applying.on_installing();
             self.backlogs.on_replaced();
             self.host.install_snapshot(install);
         }
@@ -513,7 +465,7 @@ impl<H: Host> Driver<H> {
         // A new leader knows the time once its state has an entry of its own term.
         if changed.role != Role::Leader {
             self.clock.deposed();
-            self.release_repeatable();
+            self.proposals.release_repeatable();
         }
         self.outgoing.release_renewals();
         self.renewals.on_role_change();

@@ -181,7 +181,7 @@ impl<H: Host> Driver<H> {
     /// Records a new sample, and proposes a compaction if this node is the leader and one is due.
     pub(in crate::consensus::driver) fn on_space(&mut self, now: Instant, sample: SpaceSample) {
         self.space.quota.sampled(sample.bytes);
-        self.retention.state_bytes = sample.bytes;
+        self.log_space.on_state_sampled(sample.bytes);
         self.space.compaction.times.record(now, sample.revision);
         // A leader that is still applying older entries may not know the retention in effect.
         if !self.has_settled_settings() || self.formats.in_effect < FORMAT_WITH_TRANSACTIONS {

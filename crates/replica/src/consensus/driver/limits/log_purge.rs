@@ -54,13 +54,13 @@ impl<H: Host> Driver<H> {
 
     pub(in crate::consensus::driver) fn on_purge_step(&mut self, log_bytes: u64) {
         self.log_purge.is_working = false;
-        self.log_bytes = log_bytes;
+        self.log_space.on_resized(log_bytes);
     }
 
     /// Starts the next step, if the previous one is complete.
     pub(in crate::consensus::driver) fn advance_purge(&mut self, now: Instant) {
         let (status, purge) = (self.node.status(), &mut self.log_purge);
-        if purge.is_working || self.compacting || status.installing_snapshot {
+        if purge.is_working || self.log_space.is_compacting() || status.installing_snapshot {
             return;
         }
         let (stage, step) = match purge.stage {
@@ -87,18 +87,18 @@ impl<H: Host> Driver<H> {
             self.log_purge.is_damaged = false;
             return self.log_purge.waiters.drain(..).for_each(|waiter| waiter());
         }
-        let stored = self.flushed.min(self.applied);
+        let stored = self.applying.stored();
         // The last entries may be committed only after a follower has received a snapshot instead of the damaged entries.
         if self.log_purge.is_damaged && stored >= self.node.status().log_first {
-            return self.compact_log_through(stored.min(last));
+            return self.log_space.compact_through(stored.min(last), &self.node, &mut self.host);
         }
         if stored < last {
             return self.host.request_flush();
         }
         let followers = self.node.peer_progress().filter(|peer| peer.silent_for < self.config.election_timeout);
-        let needed = followers.map(|peer| peer.matched).chain(self.retention.needed_by_backups(now)).min();
+        let needed = followers.map(|peer| peer.matched).chain(self.log_space.needed_by_backups(now)).min();
         if has_waited || needed.is_none_or(|needed| needed >= last) {
-            self.compact_log_through(last);
+            self.log_space.compact_through(last, &self.node, &mut self.host);
         }
     }
 }

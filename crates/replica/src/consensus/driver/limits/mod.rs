@@ -4,7 +4,7 @@
 pub(super) mod backlog;
 pub(super) mod compaction;
 pub(super) mod log_purge;
-pub(super) mod log_retention;
+pub(super) mod log_space;
 pub(super) mod quota;
 mod revision_times;
 pub(super) mod scheduler;

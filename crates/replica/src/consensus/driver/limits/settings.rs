@@ -138,9 +138,9 @@ impl<H: Host> Driver<H> {
     #[must_use]
     pub fn has_settled_settings(&self) -> bool {
         let status = self.node.status();
-        let is_pending = |change: LogPosition| change.term == status.term && change.index > self.applied;
+        let is_pending = |change: LogPosition| change.term == status.term && change.index > self.applying.applied();
         status.role == Role::Leader
-            && self.node.log().term(self.applied) == Some(status.term)
+            && self.node.log().term(self.applying.applied()) == Some(status.term)
             && !self.settings.proposed.is_some_and(is_pending)
     }
 
@@ -213,11 +213,13 @@ impl<H: Host> Driver<H> {
         };
         // The change bypasses admission, because an operator may need it to end an overload.
         let position = self.propose_separately(now, |driver| {
-            driver.batch.push(&command);
-            driver.batch_repeatable.push(0);
-            driver.batch_waiters.push(Box::new(|result| {
-                waiter(result.map(|outcome| outcome.index).map_err(SettingsRefusal::Write));
-            }));
+            driver.proposals.collect_internal(
+                &command,
+                true,
+                Box::new(|result| {
+                    waiter(result.map(|outcome| outcome.index).map_err(SettingsRefusal::Write));
+                }),
+            );
             driver.propose_batch(now);
         });
         self.settings.proposed = position.or(self.settings.proposed);
@@ -283,7 +285,7 @@ impl<H: Host> Driver<H> {
                 u128::from(COMMITS_PER_TIMEOUT_MIN) * commit_ms
             ));
         }
-        let state_bytes = self.retention.state_bytes;
+        let state_bytes = self.log_space.state_bytes();
         let is_lower = |quota: &u64| before.optional(setting).is_none_or(|old| *quota < old);
         if setting == Setting::Quota && after.optional(setting).filter(is_lower).is_some_and(|it| it <= state_bytes) {
             return Err(format!(

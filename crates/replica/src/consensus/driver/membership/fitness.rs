@@ -104,9 +104,7 @@ impl<H: Host> Driver<H> {
         self.node.set_reluctant(own > best);
         if self.readiness(now) == Readiness::Unfit {
             let leader = self.node.status().leader;
-            for waiter in std::mem::take(&mut self.reads_awaiting_apply).into_values().flatten() {
-                waiter(Err(ReadRefusal::NotLeader { leader }));
-            }
+            self.reads.refuse_after(raft::LogIndex::ZERO, ReadRefusal::NotLeader { leader });
         }
     }
 

@@ -210,7 +210,7 @@ impl<H: Host> Driver<H> {
     /// Returns when committed renewals are due for an early response, if there are any.
     pub(in crate::consensus::driver) fn early_renewals_due(&self) -> Option<Instant> {
         let (oldest, _) = self.renewals.proposed.front()?;
-        self.stall_begins().filter(|_| oldest.index <= self.apply_waiting.last)
+        self.stall_begins().filter(|_| oldest.index <= self.applying.committed())
     }
 
     /// Lets the host respond to the committed renewals whose outcome is certain, if that is due.
@@ -219,8 +219,8 @@ impl<H: Host> Driver<H> {
             return;
         }
         let (Renewals { proposed, considered, hazards, .. }, log) = (&mut self.renewals, self.node.log());
-        let committed = self.apply_waiting.last;
-        let unexamined = LogRange { first: hazards.through.max(self.applied).next(), last: committed };
+        let committed = self.applying.committed();
+        let unexamined = LogRange { first: hazards.through.max(self.applying.applied()).next(), last: committed };
         if !unexamined.is_empty() {
             match log.entries(unexamined) {
                 Some(entries) => entries.for_each(|entry| hazards.examine(entry)),

@@ -9,13 +9,14 @@
 pub(super) mod early_renewals;
 pub(super) mod forwarding;
 pub(super) mod promises;
+pub(super) mod proposals;
 
 use super::limits::scheduler::{Admitted, Cost, Demand, Offered};
-use super::{Driver, EntryWaiters, Host, ORPHAN_TIMEOUT, WriteRefusal, WriteRequest, WriteWaiter};
+use super::{Driver, Host, WriteRefusal, WriteRequest, WriteWaiter};
 use protocol::sharing::CallerKey;
-use raft::{Event, Instant, LogIndex, LogPosition, ProposeError, Role, Term};
+use raft::{Event, Instant, LogPosition, ProposeError, Role, Term};
 use std::time::Duration;
-use storage::payload::{Command, EncodedCommand, VALUES_IN_MEMORY_MAX};
+use storage::payload::{Command, EncodedCommand};
 
 const OVERLOAD_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -91,7 +92,7 @@ impl<H: Host> Driver<H> {
     /// Called when this node has become the leader. No write of an earlier term may enter the log now,
     /// because the follower that forwarded it would send it again.
     pub(super) fn begin_accepting(&mut self, term: Term) {
-        assert!(self.batch.is_empty(), "{} commands of an earlier term wait in term {term}", self.batch.count());
+        assert_eq!(self.proposals.collected(), 0, "commands of an earlier term wait in term {term}");
         for request in self.scheduler.drain() {
             (request.waiter)(Err(WriteRefusal::NotLeader { leader: None }));
         }
@@ -101,28 +102,18 @@ impl<H: Host> Driver<H> {
     /// Adds a write to the next entry.
     fn add_to_batch(&mut self, now: Instant, request: WriteRequest, cost: Cost) {
         let WriteRequest { command, mut waiter, .. } = request;
-        let bytes = command.bytes_len();
-        // An entry is applied as a whole, so the values of all its commands are in memory together.
-        let values_in_memory = self.batch_values_in_memory.saturating_add(command.values_in_memory());
-        let is_full = self.batch.bytes_len() + bytes > self.sizes.entry_bytes_max
-            || values_in_memory > VALUES_IN_MEMORY_MAX
-            || !self.scheduler.may_share_entry(self.batch_cost, cost);
-        if is_full && !self.batch.is_empty() {
+        if !self.proposals.has_room_for(&command, self.sizes.entry_bytes_max)
+            || !self.scheduler.may_share_entry(self.proposals.collected_cost(), cost)
+        {
             self.propose_batch(now);
         }
         if command.is_growth() {
-            self.space.quota.add_usage(bytes as u64);
-        }
-        self.batch_cost += cost;
-        self.batch_values_in_memory = self.batch_values_in_memory.saturating_add(command.values_in_memory());
-        self.batch.append_encoded(&command);
-        if command.is_repeatable() {
-            self.batch_repeatable.push(self.batch_waiters.len());
+            self.space.quota.add_usage(command.bytes_len() as u64);
         }
         if command.is_renewal() {
-            waiter = self.renewals.on_batched(self.batch_waiters.len(), waiter);
+            waiter = self.renewals.on_batched(self.proposals.collected(), waiter);
         }
-        self.batch_waiters.push(waiter);
+        self.proposals.collect(&command, cost, waiter);
         if command.ends_entry() {
             self.propose_batch(now);
         }
@@ -152,8 +143,7 @@ impl<H: Host> Driver<H> {
         waiter: WriteWaiter,
     ) -> Option<LogPosition> {
         self.propose_separately(now, |driver| {
-            driver.batch.push(command);
-            driver.batch_waiters.push(waiter);
+            driver.proposals.collect_internal(command, false, waiter);
             driver.propose_batch(now);
         })
     }
@@ -166,99 +156,38 @@ impl<H: Host> Driver<H> {
         propose: impl FnOnce(&mut Driver<H>),
     ) -> Option<LogPosition> {
         self.propose_batch(now);
-        let newest = |driver: &Driver<H>| driver.proposed.back().map(|entry| entry.position);
-        let before = newest(self);
+        let before = self.proposals.newest();
         propose(self);
-        newest(self).filter(|position| Some(*position) != before)
+        self.proposals.newest().filter(|position| Some(*position) != before)
     }
 
     /// Proposes the collected writes. The core refuses them if this node is no longer the leader.
     pub(super) fn propose_batch(&mut self, now: Instant) {
-        if self.batch.is_empty() {
+        if self.proposals.collected() == 0 {
             return;
         }
-        let payload = match self.batch_time(now) {
-            Some(time_ms) => self.batch.take_at(time_ms),
-            None => self.batch.take(),
-        };
+        let time_ms = self.batch_time(now);
+        let payload = self.proposals.take_payload(time_ms);
         self.step(now, Event::Propose { payload });
-        // The core answers a proposal in the same step, and only then.
-        assert!(
-            self.batch_waiters.is_empty(),
-            "{} waiters of a proposal were left without an answer",
-            self.batch_waiters.len()
-        );
+        assert_eq!(self.proposals.collected(), 0, "the core responds to a proposal in the same step");
     }
 
     pub(super) fn on_proposal(&mut self, now: Instant, answer: Result<LogPosition, ProposeError>) {
-        let waiters = std::mem::take(&mut self.batch_waiters);
-        let repeatable = std::mem::take(&mut self.batch_repeatable);
-        let cost = std::mem::take(&mut self.batch_cost);
-        self.batch_values_in_memory = 0;
         self.renewals.on_proposal(answer.as_ref().ok().copied());
-        match answer {
-            Ok(position) => {
-                self.forget_replaced(position.index);
-                self.proposed.push_back(EntryWaiters { position, proposed_at: now, waiters, repeatable, cost });
-            }
-            Err(error) => {
-                let refusal = match error {
-                    ProposeError::NotLeader { leader } => WriteRefusal::NotLeader { leader },
-                    ProposeError::Transferring { target } => WriteRefusal::NotLeader { leader: Some(target) },
-                    ProposeError::Overloaded => WriteRefusal::Overloaded,
-                };
-                self.scheduler.cancel(cost);
-                for waiter in waiters {
-                    waiter(Err(refusal.clone()));
-                }
-            }
-        }
-    }
-
-    /// A new entry is proposed at `index`, so anything that this node proposed there in an earlier
-    /// term is gone from its log. Another node may still have that entry and commit it, so its
-    /// outcome is unknown.
-    fn forget_replaced(&mut self, index: LogIndex) {
-        while self.proposed.back().is_some_and(|entry| entry.position.index >= index) {
-            let entry = self.proposed.pop_back().expect("the back was just looked at");
-            self.fail_as_unknown(entry);
-        }
-    }
-
-    /// A snapshot up to `index` has replaced entries that were waiting to be applied.
-    pub(super) fn forget_installed(&mut self, index: LogIndex) {
-        while self.proposed.front().is_some_and(|entry| entry.position.index <= index) {
-            let entry = self.proposed.pop_front().expect("the front was just looked at");
-            self.fail_as_unknown(entry);
-        }
-    }
-
-    /// Called when this node has lost leadership. Fails the writes that clients can safely retry,
-    /// because another node may already be the leader. Other writes keep waiting, since most of
-    /// them will still be committed.
-    pub(super) fn release_repeatable(&mut self) {
-        for entry in &mut self.proposed {
-            for position in entry.repeatable.drain(..) {
-                let waiter = std::mem::replace(&mut entry.waiters[position], Box::new(|_| {}));
-                waiter(Err(WriteRefusal::OutcomeUnknown));
-            }
-        }
+        let given_up = match answer {
+            Ok(position) => self.proposals.on_accepted(now, position),
+            Err(error) => self.proposals.on_rejected(&match error {
+                ProposeError::NotLeader { leader } => WriteRefusal::NotLeader { leader },
+                ProposeError::Transferring { target } => WriteRefusal::NotLeader { leader: Some(target) },
+                ProposeError::Overloaded => WriteRefusal::Overloaded,
+            }),
+        };
+        self.scheduler.cancel(given_up);
     }
 
     pub(super) fn fail_orphaned_writes(&mut self, now: Instant) {
-        if self.node.status().role == Role::Leader {
-            return;
-        }
-        while self.proposed.front().is_some_and(|entry| now.since(entry.proposed_at) > ORPHAN_TIMEOUT) {
-            let entry = self.proposed.pop_front().expect("the front was just looked at");
-            self.fail_as_unknown(entry);
-        }
-    }
-
-    fn fail_as_unknown(&mut self, entry: EntryWaiters) {
-        self.scheduler.cancel(entry.cost);
-        for waiter in entry.waiters {
-            waiter(Err(WriteRefusal::OutcomeUnknown));
+        if self.node.status().role != Role::Leader {
+            self.scheduler.cancel(self.proposals.fail_orphans(now));
         }
     }
 }

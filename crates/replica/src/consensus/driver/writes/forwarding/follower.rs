@@ -180,7 +180,7 @@ impl<H: Host> Driver<H> {
     /// Refuses the writes of terms that have ended without them. Every entry of such a term precedes the
     /// last applied entry, so the apply thread would have found these writes.
     pub(in crate::consensus::driver) fn refuse_outdated(&self) {
-        let applied = self.node.log().term(self.applied);
+        let applied = self.node.log().term(self.applying.applied());
         // Terms never decrease from one number to the next.
         let next = || {
             let mut pending = self.outgoing.pending.lock();
