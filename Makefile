@@ -99,6 +99,8 @@ lint: toolchain ## Check formatting, lints, rustdoc, dependencies, scripts and w
 		scripts/bench-faults scripts/manual docs/examples
 	$(TOOLS)/actionlint/bin/actionlint .github/workflows/*.yml
 	$(TOOLS)/cargo-deny/bin/cargo-deny --locked check licenses bans sources
+	@# The examples of the last release stand for the programs of users, so they must compile unchanged.
+	sha256sum --check --quiet raftkv/tests/compatibility/examples.sha256
 	cargo clippy $(LINTED) --all-targets --features raftkv-fuzz/libfuzzer -- -D warnings
 	@$(MAKE) --no-print-directory boot-check BOOT_TARGET_DIR="$(BOOT_TARGET_DIR)"
 	RUSTDOCFLAGS="-D warnings" cargo doc $(LINTED) --no-deps --document-private-items
