@@ -1,4 +1,4 @@
-# The entry point for people and for CI. `make` without a target lists all targets.
+# The entry point for people and for CI. `make` without a target lists the common targets.
 #
 # The demo, the quick tests and the checks use the development profile, and the tests at full size
 # the profile `full`. Programs that are deployed or measured use the release profile
@@ -32,7 +32,7 @@ BOOT_TARGET_DIR := $(RELEASE_TARGET_DIR)/boot
 BOOT := --locked --release --manifest-path crates/boot/Cargo.toml --target-dir $(BOOT_TARGET_DIR)
 IS_X86_64 := $(filter x86_64,$(shell uname -m))
 
-.PHONY: $(RELEASE_TARGETS) help setup toolchain packaging build-dev demo boot boot-demo boot-run boot-check \
+.PHONY: $(RELEASE_TARGETS) help help-all setup toolchain packaging build-dev demo boot boot-demo boot-run boot-check \
 	test test-tools test-all test-page test-metrics test-runbooks mutants fuzz lint check \
 	check-advisories check-macos book chart fmt clean
 
@@ -78,15 +78,22 @@ clean: ## Remove raftkv's own build artifacts, but keep RocksDB and other librar
 	cargo clean --release --workspace --target-dir "$(RELEASE_TARGET_DIR)"
 	cargo clean $(BOOT) --package raftkv-boot
 
+COMMON_TARGETS := demo test build image book fmt clean check test-all bench deb help-all
+help:
+	@printf 'Usage: make TARGET [VARIABLE=VALUE]\n\n'
+	@for target in $(COMMON_TARGETS); do \
+		printf '  %-10s %s\n' $$target "$$(sed -n "s/^$$target:.*## //p" $(MAKEFILE_LIST))"; \
+	done
+
 # A line that begins with `##@` starts a group. A target is listed if it has a `##` comment.
-help: ## List the targets
+help-all: ## List all targets
 	@awk -F ':.*## ' 'BEGIN { print "Usage: make TARGET [VARIABLE=VALUE]" } \
 		/^##@ / { printf "\n%s\n", substr($$0, 5) } \
 		/^[a-z-]+:.*## / { printf "  %-22s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 ##@ Check
 
-check: lint instructions ## Run `make lint` and `make instructions`
+check: lint instructions ## Run the formatters and the linters, and count the instructions of the hot paths
 
 lint: toolchain ## Check formatting, lints, rustdoc, dependencies, scripts and workflows
 	@scripts/setup lints page python-library
@@ -124,7 +131,7 @@ check-packages: toolchain ## Package the client and the Raft core, and compile t
 
 ##@ Test with other tools (ONLY=SCENARIO selects scenarios where noted)
 
-test-all: toolchain ## Run `make test` and `make test-tools`
+test-all: toolchain ## Run the tests at full size, and those that need other programs (needs Go and root)
 	@scripts/test toolchain tools
 
 test-tools: toolchain ## Install a browser, etcd and other tools, and run the tests that need them
