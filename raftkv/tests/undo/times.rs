@@ -52,26 +52,6 @@ async fn every_read_takes_a_time_which_survives_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn revisions_from_before_the_upgrade_have_no_time() {
-    let mut cluster = Cluster::provision(1);
-    cluster.nodes[0].set("node", "format_max", 6);
-    cluster.start_all().await;
-    cluster.sh("raftkv-cli put color red; raftkv-cli put color green");
-    let before = moment().await;
-    cluster.says("raftkv-cli get color --at now", 1, "no times until all members are upgraded");
-    cluster.nodes[0].stop();
-    cluster.nodes[0].set("node", "format_max", 7);
-    cluster.start_all().await;
-    let after = moment().await;
-    cluster.sh("raftkv-cli put color blue");
-
-    cluster.says(&format!("raftkv-cli get color --at {before}"), 1, "from before its upgrade have no time");
-    assert_eq!(cluster.sh(&format!("raftkv-cli get color --at {after}")), "green");
-    cluster.says("raftkv-cli history color --times", 0, "written before the upgrade");
-    assert_eq!(cluster.sh("raftkv-cli history color --times | cut -f2 | cut -c1"), "-\n-\n2");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes minutes: make test-long"]
 async fn a_node_that_restarts_more_often_than_the_age_still_compacts() {
     let mut cluster = Cluster::start(1).await;

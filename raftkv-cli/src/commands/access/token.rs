@@ -173,17 +173,6 @@ async fn rows<Row: DeserializeOwned>(client: &Client, prefix: &'static str) -> R
     Ok(rows)
 }
 
-/// Names the tokens that a new user with the name of a deleted user would inherit.
-pub(super) async fn warn_about_tokens_of(name: &str, globals: &Globals) {
-    let Ok(client) = connect::client(globals) else { return };
-    let Ok(tokens) = rows::<TokenRow>(&client, KEYS).await else { return };
-    for (id, _) in tokens.iter().filter(|(_, row)| row.name == name && row.as_metrics_token().is_none()) {
-        print_stderr(&format!(
-            "warning: the token {id} would work for a new user with this name; to revoke it: raftkv-cli token revoke {id}"
-        ));
-    }
-}
-
 async fn list(client: &Client, globals: &Globals) -> Result<(), Failure> {
     let bearers = rows::<TokenRow>(client, KEYS).await?.into_iter().map(|(id, row)| {
         let kind = if row.as_metrics_token().is_some() { "metrics" } else { "http" };

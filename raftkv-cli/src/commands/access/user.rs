@@ -103,12 +103,7 @@ pub(crate) async fn run(command: UserCommand, globals: &Globals) -> Result<(), F
             return authority.write_client_directory(&out, &name).map_err(Failure::from);
         }
         UserCommand::Add { name, roles } => AccessChange::AddUser { name, roles },
-        UserCommand::Delete { name } => {
-            super::auth::change(AccessChange::DeleteUser(name.clone()), globals).await?;
-            // A leader of an older version leaves the tokens behind.
-            super::token::warn_about_tokens_of(&name, globals).await;
-            return Ok(());
-        }
+        UserCommand::Delete { name } => AccessChange::DeleteUser(name),
         UserCommand::Grant { name, role } => AccessChange::GrantRole { user: name, role },
         UserCommand::Revoke { name, role } => AccessChange::RevokeRole { user: name, role },
         UserCommand::Password { name, remove } => {

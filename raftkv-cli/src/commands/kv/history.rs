@@ -13,7 +13,7 @@ use clap::Args;
 use client::{Client, Error, Get, KeyValue, Watch, WatchEvent};
 use comfy_table::Table;
 use protocol::formats::{self, Zone};
-use protocol::proto::operations::{Times, TimesRequest};
+use protocol::proto::operations::TimesRequest;
 use serde_json::Value;
 use std::ffi::OsString;
 use std::time::Duration;
@@ -156,13 +156,8 @@ impl Changes {
 
     async fn times_of(&mut self, events: &[WatchEvent]) -> Result<Vec<u64>, Failure> {
         let revisions: Vec<u64> = events.iter().map(WatchEvent::revision).collect();
-        let times = match self.client.times(TimesRequest { revisions, ..TimesRequest::default() }).await {
-            Err(Error::Unsupported { .. }) => Times::default(),
-            times => times?,
-        };
-        if times.oldest_ms.is_none() {
-            self.undated = Some("revisions have no times until all members are upgraded");
-        } else if times.times_ms.contains(&0) {
+        let times = self.client.times(TimesRequest { revisions, ..TimesRequest::default() }).await?;
+        if times.times_ms.contains(&0) {
             self.undated = Some(if times.is_compacted {
                 "a change without a time is older than the compacted history"
             } else {

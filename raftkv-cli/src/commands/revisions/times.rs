@@ -2,15 +2,13 @@
 
 use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
-use client::{Client, Error, Level};
+use client::{Client, Level};
 use protocol::formats::{Zone, parse_moment, unix_milliseconds};
 use protocol::proto::operations::{Times, TimesRequest};
 use std::time::SystemTime;
 
 /// A time such as `10m` is approximate anyway, so it tolerates this difference between the clocks.
 const RELATIVE_SKEW_MAX_MS: u64 = 10_000;
-/// A node of version 0.2 dates a revision too early by less than this.
-const OLD_ROUNDING_MS: u64 = 250;
 
 /// Returns the newest revision at a time, and prints which time and which revision that is.
 pub(crate) async fn revision_at(client: &Client, text: &str, level: Level) -> Result<u64, Failure> {
@@ -25,12 +23,7 @@ pub(crate) async fn revision_at(client: &Client, text: &str, level: Level) -> Re
     // A request that was slow looks like a wrong clock to the node.
     let waited_ms = unix_milliseconds(SystemTime::now()).saturating_sub(now_ms);
     if found.as_ref().is_ok_and(|times| (1..=2 * waited_ms).contains(&times.skew_ms)) {
-        found = client.times(TimesRequest { now_ms: None, ..request.clone() }).await;
-    }
-    // Version 0.2 names no candidates, and includes the writes that have closely followed the time.
-    if let Ok(Times { revision: last_candidate @ Some(_), last_candidate: None, .. }) = found {
-        let at_ms = asked_ms.map(|time_ms| time_ms.saturating_sub(OLD_ROUNDING_MS));
-        found = client.times(TimesRequest { at_ms, ..request }).await.map(|times| Times { last_candidate, ..times });
+        found = client.times(TimesRequest { now_ms: None, ..request }).await;
     }
     // A whole second is easier to type, and must not be before the exact time.
     let oldest = |times: &Times| Some(zone.show(times.oldest_ms?.next_multiple_of(1000)));
@@ -39,15 +32,7 @@ pub(crate) async fn revision_at(client: &Client, text: &str, level: Level) -> Re
         None => cause,
     };
     let at_ms = parsed.map_err(|cause| Failure::usage(with_oldest(cause, found.as_ref().ok().and_then(oldest))))?;
-    let times = found.map_err(|error| {
-        let is_too_old = matches!(error, Error::Unsupported { .. });
-        let failure = Failure::from(error);
-        if is_too_old {
-            failure.with_next("upgrade all members, or name a revision instead of a time")
-        } else {
-            failure
-        }
-    })?;
+    let times = found?;
     if times.first_candidate.is_some() {
         let next = "name one of these revisions instead, which raftkv-cli history KEY helps to choose; raftkv-cli doctor compares the clocks";
         return Err(Failure::new(Code::Unsafe, times.absence(at_ms, |time_ms| zone.show(time_ms))).with_next(next));

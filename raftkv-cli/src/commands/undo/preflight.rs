@@ -4,7 +4,7 @@ use crate::failure::{Code, Failure};
 use crate::output::printable;
 use bytes::Bytes;
 use client::kv::rollback::Difference;
-use client::{Client, Error, Range};
+use client::{Client, Range};
 use protocol::formats::{counted, human_bytes};
 use protocol::proto::operations::request::Kind;
 use protocol::proto::operations::{PrefixCapacity, WriteCapacity, WriteCheck};
@@ -27,11 +27,7 @@ pub(super) struct Preflight {
 impl Preflight {
     pub(super) async fn begin(client: &Client, range: &Range) -> Result<Preflight, Failure> {
         let unchecked = WriteCheck { range: Some(range.clone().into_wire()), keys: Vec::new() };
-        let capacity = match client.operate_at_leader(&Kind::CheckWrites(unchecked.clone())).await {
-            // The caller has already warned of the older version.
-            Err(Error::Unsupported { .. }) => WriteCapacity { may_write_range: true, ..WriteCapacity::default() },
-            capacity => capacity?,
-        };
+        let capacity: WriteCapacity = client.operate_at_leader(&Kind::CheckWrites(unchecked.clone())).await?;
         let growths = vec![0; capacity.prefixes.len()];
         Ok(Preflight { client: client.clone(), unchecked, unchecked_bytes: 0, capacity, growths, put_bytes: 0 })
     }

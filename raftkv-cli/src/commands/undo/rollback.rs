@@ -87,16 +87,8 @@ pub(crate) async fn run(arguments: RollbackArguments, globals: &Globals) -> Resu
 async fn roll_back(client: &Client, arguments: &RollbackArguments, globals: &Globals) -> Result<(), Failure> {
     let differences = Differences::since(client, &arguments.keys, &arguments.when).await?;
     let (revision, _) = differences.revisions();
-    let mut hold = match Hold::for_rollback(client, &differences.range, revision, arguments.yes).await {
-        Err(Error::Unsupported { .. }) => {
-            print_stderr(
-                "warning: until all members are upgraded, a rollback can run out of space and lose its history",
-            );
-            return check_and_write(client, differences, None, arguments, globals).await;
-        }
-        hold => hold?,
-    };
-    let outcome = check_and_write(client, differences, Some(&mut hold), arguments, globals).await;
+    let mut hold = Hold::for_rollback(client, &differences.range, revision, arguments.yes).await?;
+    let outcome = check_and_write(client, differences, &mut hold, arguments, globals).await;
     if outcome.is_ok() && !arguments.dry_run {
         hold.release().await;
     } else {
@@ -109,7 +101,7 @@ async fn roll_back(client: &Client, arguments: &RollbackArguments, globals: &Glo
 async fn check_and_write(
     client: &Client,
     mut differences: Differences,
-    hold: Option<&mut Hold>,
+    hold: &mut Hold,
     arguments: &RollbackArguments,
     globals: &Globals,
 ) -> Result<(), Failure> {
@@ -127,9 +119,7 @@ async fn check_and_write(
     if !arguments.dry_run && summary.keys() > 0 {
         if !arguments.yes {
             confirm(globals)?;
-            if let Some(hold) = hold {
-                *hold = Hold::for_rollback(client, &differences.range, then, true).await?;
-            }
+            *hold = Hold::for_rollback(client, &differences.range, then, true).await?;
         }
         let result = match write_whole(client, summary.whole.take()).await? {
             Some(written) => Ok(written),

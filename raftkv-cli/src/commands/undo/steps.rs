@@ -26,15 +26,8 @@ pub(super) struct Limits {
 
 impl Limits {
     pub(super) async fn of(client: &Client) -> Result<Limits, Failure> {
-        let settings = match client.settings().await {
-            Ok((settings, _)) => Some(settings),
-            // An older node rejects a transaction that exceeds its limits, which is then split.
-            Err(Error::Unsupported { .. }) => None,
-            Err(error) => return Err(error.into()),
-        };
-        let value = |setting: Setting| {
-            settings.as_ref().and_then(|it| it.value(setting)).map_or(setting.default_value(), |it| it.in_effect())
-        };
+        let (settings, _) = client.settings().await?;
+        let value = |setting: Setting| settings.value(setting).map_or(setting.default_value(), |it| it.in_effect());
         let keys_max = value(Setting::TransactionOperationsMax) / Difference::TRANSACTION_PARTS as u64;
         Ok(Limits { keys_max, bytes_max: value(Setting::ValueBytesMax) })
     }

@@ -34,10 +34,7 @@ pub(super) struct Notes(Reply);
 
 impl Notes {
     pub(super) async fn read(client: &Client) -> Result<Notes, Failure> {
-        match client.control(request::Kind::ShowNotes(Empty {})).await {
-            Err(Error::Unsupported { .. }) => show(client).await.map(Notes),
-            reply => Ok(Notes(reply?)),
-        }
+        Ok(Notes(client.control(request::Kind::ShowNotes(Empty {})).await?))
     }
 
     pub(super) fn revision(&self) -> u64 {

@@ -12,10 +12,10 @@ use crate::etcd::{Etcd, EtcdOptions, format_count, format_names, snapshot};
 use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
 use backup::EtcdAccess;
-use client::{AccessChange, AccessStatus, Client, Error};
+use client::{AccessChange, AccessStatus, Client};
 use etcd_api::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use protocol::migration::notes::{COPIED, HASHED, VERIFIED};
-use protocol::migration::passwords::{BCRYPT_COST_MAX, FORMAT_WITH_BCRYPT, stored_form};
+use protocol::migration::passwords::{BCRYPT_COST_MAX, stored_form};
 use protocol::proto::control::{CopiedPassword, Phase, request};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
@@ -45,14 +45,11 @@ pub(super) async fn copy(
         let old = notes.names().filter(|name| name.starts_with(HASHED));
         change_notes(client, old.map(|name| (name.clone(), Vec::new()))).await?;
         if need_snapshot(access, etcd) {
-            let obstacle = match snapshot::read_access(etcd, access.status.revision.unwrap_or(0)).await {
+            match snapshot::read_access(etcd, access.status.revision.unwrap_or(0)).await {
                 Ok(hashes) => copy_hashes(client, owner, &hashes, &names).await?,
-                Err(cause) => Some(cause),
-            };
-            if let Some(cause) = obstacle {
-                print_stderr(&format!(
+                Err(cause) => print_stderr(&format!(
                     "warning: passwords were not copied, because {cause}; set them with `raftkv-cli user password NAME`"
-                ));
+                )),
             }
         }
     }
@@ -79,13 +76,7 @@ fn users(access: &Access) -> impl Iterator<Item = &str> {
     access.definitions.iter().flat_map(|it| it.users.keys()).map(String::as_str)
 }
 
-/// Returns the reason if this cluster cannot store the hashes.
-async fn copy_hashes(
-    client: &Client,
-    owner: u64,
-    hashes: &EtcdAccess,
-    names: &[&str],
-) -> Result<Option<String>, Failure> {
+async fn copy_hashes(client: &Client, owner: u64, hashes: &EtcdAccess, names: &[&str]) -> Result<(), Failure> {
     let mut notes = Vec::new();
     let mut unusable = Vec::new();
     let mut count = 0;
@@ -99,13 +90,7 @@ async fn copy_hashes(
         // The nodes compute the ID in the same way. Reading it back could yield the ID of a later password.
         let id = hash.as_ref().map(|hash| xxh3_64(hash.as_bytes()));
         let request = request::Kind::CopyPassword(CopiedPassword { owner, user: name.to_owned(), hash });
-        let reply = match client.control(request.clone()).await {
-            Ok(reply) => reply,
-            Err(Error::Unsupported { .. }) => {
-                return Ok(Some(format!("not every member of this cluster supports format {FORMAT_WITH_BCRYPT}")));
-            }
-            Err(_) => send(client, request).await?,
-        };
+        let reply = send(client, request).await?;
         if reply.succeeded {
             notes.push(([HASHED, name].concat(), hashed_note(id, hashes.revision)));
             count += u64::from(id.is_some());
@@ -121,7 +106,7 @@ async fn copy_hashes(
             format_names(&unusable)
         ));
     }
-    Ok(None)
+    Ok(())
 }
 
 fn hashed_note(password_id: Option<u64>, auth_revision: u64) -> Vec<u8> {

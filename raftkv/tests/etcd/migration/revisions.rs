@@ -259,19 +259,6 @@ async fn the_preflight_check_names_what_does_not_fit_and_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_of_an_older_format_prevents_the_migration_until_it_is_upgraded() {
-    let (etcd, mut cluster) = (Cluster::start(1).await, Cluster::provision(3));
-    cluster.nodes[2].set("node", "format_max", 6);
-    cluster.start_all().await;
-    etcd.client().put(("k", "v")).await.unwrap();
-    assert_says(&migrate(&cluster, &[], &etcd), 8, &["n3", "upgrade it"]);
-    cluster.nodes[2].stop();
-    cluster.nodes[2].set("node", "format_max", 7);
-    cluster.nodes[2].start();
-    assert_says(&migrate(&cluster, &[], &etcd), 0, &["migrated revision 2"]);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn the_way_back_keeps_the_order_of_a_queue_and_warns_about_revisions() {
     let (etcd, cluster) = (Cluster::start(1).await, Cluster::start(1).await);
     let here = cluster.client();

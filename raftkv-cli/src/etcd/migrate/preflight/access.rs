@@ -10,7 +10,6 @@ use crate::failure::Failure;
 use client::{Client, Permission};
 use protocol::access_limits::{BYTES_MAX, NAME_BYTES_MAX, ROLE_PERMISSIONS_MAX, ROW_BYTES, USER_ROLES_MAX};
 use protocol::migration::notes::COPIED;
-use protocol::migration::passwords::FORMAT_WITH_BCRYPT;
 use protocol::proto::control::NodeSettings;
 
 /// An upper bound on the size of a stored password.
@@ -61,7 +60,7 @@ impl Preflight {
         if !unknown.is_empty() {
             self.error(format!("--certificate-users names users that etcd does not have: {}", format_names(&unknown)));
         }
-        self.check_passwords(etcd, plan, nodes, notes, &access).await;
+        self.check_passwords(etcd, plan, notes, &access).await;
         let mut extra = client.users().await?;
         if access.status.is_enabled && !own.enabled && extra.iter().any(|it| it.name == own.own_name && it.has_password)
         {
@@ -81,14 +80,11 @@ impl Preflight {
     }
 
     /// Finds out whether the passwords can be taken from a snapshot.
-    async fn check_passwords(&mut self, etcd: &Etcd, plan: &Plan, nodes: &[Node], notes: &Notes, access: &Access) {
+    async fn check_passwords(&mut self, etcd: &Etcd, plan: &Plan, notes: &Notes, access: &Access) {
         if !access.status.is_enabled || !passwords::need_snapshot(access, etcd) {
             return;
         }
-        let available = match names_of(nodes, |it| it.format_max < FORMAT_WITH_BCRYPT) {
-            Some(names) => Err(format!("format {FORMAT_WITH_BCRYPT} is not supported by {names}")),
-            None => snapshot::probe(etcd).await,
-        };
+        let available = snapshot::probe(etcd).await;
         let names = passwords::unverified(access, notes, etcd, plan);
         match available {
             Ok(()) if access.status.revision.is_some() => self.ok("passwords are copied from a snapshot of etcd"),

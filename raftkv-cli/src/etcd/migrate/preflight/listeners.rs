@@ -78,12 +78,6 @@ impl Preflight {
                 format_names(&others)
             ));
         }
-        if let Some(old) = taking_over.iter().find(|node| node.settings.listeners.is_empty()) {
-            let name = &old.member.name;
-            return self.warning(format!(
-                "{name} runs an older version, so it is unknown whether the nodes can serve etcd's addresses"
-            ));
-        }
         for node in &taking_over {
             let is_of_etcd = |it: &Listener| {
                 let mut addresses = listening.iter().chain(&reached).flat_map(|url| &url.addresses);

@@ -27,8 +27,6 @@ use protocol::migration::fence::{FENCE_OF_FORMAT_6, is_fence};
 use protocol::proto::control::{Attempt, NodeSettings, Phase, Source, Stage};
 use serde::Serialize;
 
-/// The first format that records a cut-over.
-const FORMAT: u32 = 7;
 const FINISHED: &str = "the migration into this cluster has already finished, so nothing is left to copy";
 
 /// The report, and what the migration needs from it.
@@ -171,13 +169,7 @@ impl Preflight {
         let mut nodes = Vec::new();
         for member in all_members(client).await? {
             match client.settings_at(&member.client_address).await {
-                Ok(settings) if settings.format_max >= FORMAT => nodes.push(Node { member, settings }),
-                Ok(_) | Err(Error::Unsupported { .. }) => {
-                    let name = member.name;
-                    self.error(format!(
-                        "{name} does not support format {FORMAT}; upgrade it, or remove node.format_max"
-                    ));
-                }
+                Ok(settings) => nodes.push(Node { member, settings }),
                 Err(error @ Error::Permission { .. }) => return Err(error.into()),
                 Err(error) => {
                     self.warning(format!("the settings of {} were not checked: {error}", member.name));
