@@ -172,7 +172,7 @@ test-ecosystem: build ## Migrate real programs from etcd under faults (needs Go 
 
 test-upgrade: build ## Upgrade a cluster of each release under load, and roll it back
 	@scripts/setup released
-	$(RELEASE_TESTS) --ignored released_programs::
+	$(RELEASE_TESTS) --ignored released_programs:: compatibility::upgrade::
 
 ##@ Search for bugs
 

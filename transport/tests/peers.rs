@@ -372,7 +372,7 @@ fn fetcher_with(credentials: Credentials, bytes_per_second: Option<u64>) -> Snap
     SnapshotClient::new(FetchConfig {
         credentials,
         settings_digest: 7,
-        format_max: 2,
+        format_max: 8,
         agent: "test".to_owned(),
         bytes_max: 1 << 30,
         bytes_per_second,

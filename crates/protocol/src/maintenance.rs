@@ -91,7 +91,7 @@ impl operations::Times {
             );
         }
         match self.oldest_ms {
-            None => "the revisions have no times until all members are upgraded and format 7 is in effect".to_owned(),
+            None => "this node knows no times of revisions yet".to_owned(),
             Some(_) if self.is_compacted => format!("the history at {} has been compacted", show(asked_ms)),
             Some(_) => format!(
                 "no revision is known for {}: the cluster is newer, or the revisions from etcd or from before its upgrade have no time",

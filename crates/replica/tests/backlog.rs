@@ -8,7 +8,7 @@ use std::time::Duration;
 /// microseconds for each entry; the first time is the leader's. Returns the number of entries that the
 /// leader has applied, and the most entries that the other node was behind in the last 10 s.
 fn run(micros: [u64; 2]) -> (u64, u64) {
-    let mut world = World::in_newest_format();
+    let mut world = World::running();
     let leader = world.elect();
     let nodes = [leader, (leader + 1) % 3];
     world.cut_off.insert((leader + 2) % 3);

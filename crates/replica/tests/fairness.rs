@@ -14,7 +14,7 @@ use storage::state::{Bootstrap, MemoryEngine, Outcome, StateMachine};
 type Response = Receiver<Result<WriteOutcome, WriteRefusal>>;
 
 fn cluster(sizes: DriverSizes) -> (World, usize) {
-    let mut world = World::in_newest_format();
+    let mut world = World::running();
     let leader = world.elect();
     world.pass(Duration::from_secs(1));
     world.adjust(leader, |driver| driver.with_sizes(sizes));

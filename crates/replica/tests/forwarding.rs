@@ -8,14 +8,13 @@ use raft::{Body, LogIndex, LogPosition, Message, NodeId};
 use raftkv_replica::consensus::driver::{DriverSizes, FileSettings, Input, WriteOutcome, WriteRefusal, WriteRequest};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
-use storage::format::{FORMAT_WITH_FORWARDING, FORMAT_WITH_SHORTCUTS};
-use storage::payload::{BatchDecoder, Command, EncodedCommand, Put, SessionCall};
+use storage::payload::{BatchDecoder, Command, EncodedCommand, Put};
 
 type Outcome = Receiver<Result<WriteOutcome, WriteRefusal>>;
 
 /// Returns a cluster, its leader and a follower.
 fn cluster() -> (World, usize, usize) {
-    let mut world = World::in_newest_format();
+    let mut world = World::running();
     let leader = world.elect();
     (world, leader, (leader + 1) % 3)
 }
@@ -222,30 +221,6 @@ fn a_leader_that_is_about_to_stop_declines() {
     relay(&mut world, follower);
     relay(&mut world, leader);
     assert_eq!(refusal(&outcome), not_leader(leader));
-}
-
-#[test]
-fn nothing_is_forwarded_in_an_older_format() {
-    let mut world = World::new();
-    world.raise_formats();
-    world.pass(Duration::from_secs(1));
-    let leader = world.elect();
-    let outcome = put(&mut world, (leader + 1) % 3, "a");
-    assert_eq!(world.take_replica_messages((leader + 1) % 3), []);
-    assert_eq!(refusal(&outcome), not_leader(leader));
-}
-
-#[test]
-fn a_write_in_a_session_is_forwarded_only_in_format_8() {
-    for format in [FORMAT_WITH_FORWARDING, FORMAT_WITH_SHORTCUTS] {
-        let mut world = World::in_format(format, SettingValues::default());
-        let follower = (world.elect() + 1) % 3;
-        let session = Some(SessionCall { session: 1, sequence: 1, oldest: 1 });
-        let command = EncodedCommand::of(&Command::Put(Put::new(b"a", b"v")), session);
-        let request = WriteRequest { command, source: None, waiter: Box::new(|_| {}) };
-        world.nodes[follower].driver.handle(world.now, Input::ForwardableWrite(request));
-        assert_eq!(world.take_replica_messages(follower).len(), usize::from(format == FORMAT_WITH_SHORTCUTS));
-    }
 }
 
 #[test]

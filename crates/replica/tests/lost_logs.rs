@@ -9,7 +9,6 @@ use std::time::Duration;
 fn a_notice_of_a_loss_starts_only_one_repair() {
     let mut world = World::new();
     let follower = (world.elect() + 1) % 3;
-    world.raise_formats();
     let timestamp = |world: &World| first_timestamp(follower) + world.now.as_nanos();
     let notify = |world: &mut World, timestamp, id| {
         world.nodes[follower].driver.handle(world.now, Input::LostLog { timestamp, repair: RepairId(id) });

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// Returns a cluster with promises, its leader, and the two followers.
 fn cluster() -> (World, usize, [usize; 2]) {
-    let mut world = World::in_newest_format();
+    let mut world = World::running();
     (0..3).for_each(|node| world.adjust(node, |driver| driver.with_sizes(DriverSizes::of_server())));
     let leader = world.elect();
     world.pass(Duration::from_millis(500));

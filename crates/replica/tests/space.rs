@@ -4,7 +4,6 @@
 use crate::world::World;
 use raft::EntryKind;
 use raftkv_replica::consensus::driver::{Input, SpaceLimits, SpaceSample, WriteRefusal};
-use std::time::Duration;
 use storage::payload::{BatchDecoder, Command, EncodedCommand, HistoryCommand, KeyRange, RangeLimits};
 
 fn sample(world: &mut World, node: usize, bytes: u64, revision: u64, compacted: u64) {
@@ -18,9 +17,7 @@ fn compactions(world: &World, node: usize) -> Vec<u64> {
     let entries = world.nodes[node].applied.iter().filter(|entry| entry.kind == EntryKind::Command);
     let commands = entries.flat_map(|entry| BatchDecoder::new(&entry.payload).map(|item| item.unwrap().command));
     let revision = |command| {
-        if let Command::Compact { revision } | Command::History(HistoryCommand::CompactUnheld { revision, .. }) =
-            command
-        {
+        if let Command::History(HistoryCommand::CompactUnheld { revision, .. }) = command {
             Some(revision)
         } else {
             None
@@ -33,7 +30,6 @@ fn compactions(world: &World, node: usize) -> Vec<u64> {
 fn a_full_leader_refuses_what_adds_data_and_takes_what_makes_room() {
     let mut world = World::with_space(SpaceLimits { quota_bytes: Some(1000), ..SpaceLimits::default() });
     let leader = world.elect();
-    world.raise_formats();
     sample(&mut world, leader, 1001, 2, 0);
     let log_before = world.nodes[leader].driver.status().log_last;
     let refused = world.write(leader, "more");
@@ -61,7 +57,6 @@ fn a_full_leader_refuses_what_adds_data_and_takes_what_makes_room() {
 fn rewritten_values_count_as_soon_as_they_are_applied() {
     let mut world = World::with_space(SpaceLimits { quota_bytes: Some(1000), ..SpaceLimits::default() });
     let leader = world.elect();
-    world.raise_formats();
     sample(&mut world, leader, 500, 2, 0);
     for rewritten_bytes in [200, 601] {
         world.nodes[leader].facts.rewritten_bytes = rewritten_bytes;
@@ -89,7 +84,6 @@ fn a_full_follower_says_who_leads() {
 fn the_leader_lets_go_of_old_revisions_once_each() {
     let mut world = World::with_space(SpaceLimits { keep_revisions: Some(100), ..SpaceLimits::default() });
     let leader = world.elect();
-    world.raise_formats();
     for follower in (0..3).filter(|node| *node != leader) {
         sample(&mut world, follower, 0, 500, 0);
     }
@@ -109,43 +103,12 @@ fn the_leader_lets_go_of_old_revisions_once_each() {
 fn a_compaction_that_was_refused_is_asked_for_again() {
     let mut world = World::with_space(SpaceLimits { keep_revisions: Some(100), ..SpaceLimits::default() });
     let leader = world.elect();
-    world.raise_formats();
     let target = (leader + 1) % 3;
     world.cut_off.insert(target);
     let handed_over = world.transfer(leader, Some(target as u64 + 1));
     sample(&mut world, leader, 0, 500, 0);
     assert!(compactions(&world, leader).is_empty(), "it was refused");
     world.until("the end of the attempt", |_| handed_over.try_recv().is_ok());
-    sample(&mut world, leader, 0, 500, 0);
-    assert_eq!(compactions(&world, leader), [400]);
-}
-
-#[test]
-fn a_new_leader_goes_by_the_notes_it_took_before() {
-    let age = Duration::from_secs(100);
-    let mut world = World::with_space(SpaceLimits { keep_age: Some(age), ..SpaceLimits::default() });
-    let old = world.elect();
-    world.raise_formats();
-    for revision in [10, 20] {
-        for node in 0..3 {
-            sample(&mut world, node, 0, revision, 0);
-        }
-        world.pass(Duration::from_secs(60));
-    }
-    world.cut_off.insert(old);
-    world.until("another leader", |world| world.leader().is_some_and(|leader| leader != old));
-    let leader = world.leader().unwrap();
-    sample(&mut world, leader, 0, 30, 0);
-    assert_eq!(compactions(&world, leader), [10]);
-}
-
-#[test]
-fn nothing_is_compacted_before_every_member_knows_how() {
-    let mut world = World::with_space(SpaceLimits { keep_revisions: Some(100), ..SpaceLimits::default() });
-    let leader = world.elect();
-    sample(&mut world, leader, 0, 500, 0);
-    assert!(compactions(&world, leader).is_empty());
-    world.raise_formats();
     sample(&mut world, leader, 0, 500, 0);
     assert_eq!(compactions(&world, leader), [400]);
 }

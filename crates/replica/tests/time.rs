@@ -5,7 +5,6 @@ use crate::world::{WALL_CLOCK_MS, World};
 use raft::{EntryKind, NodeId};
 use raftkv_replica::consensus::driver::Input;
 use std::time::Duration;
-use storage::format::FORMAT_WITH_TRANSACTIONS;
 use storage::payload::{BatchDecoder, Command, HistoryCommand};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -34,13 +33,21 @@ fn expiries(world: &World, node: usize) -> usize {
     batches(world, node).iter().filter(|(_, ends)| *ends).count()
 }
 
-/// A group that uses the newest format, its leader, and the time of an applied write.
+/// Lets time pass on the wall clocks too. A wall clock that stands still makes the leader propose a new offset again
+/// and again.
+fn pass_on_all_clocks(world: &mut World, time_ms: u64) {
+    for _ in 0..time_ms / 10 {
+        world.nodes.iter().for_each(|node| node.host.0.borrow_mut().wall_clock_ms += 10);
+        world.pass(Duration::from_millis(10));
+    }
+}
+
+/// A group, its leader, and the time of an applied write.
 fn begun() -> (World, usize, u64) {
     let mut world = World::new();
     let leader = world.elect();
-    world.raise_formats();
     let time_ms = time_of_a_write(&mut world, leader);
-    world.pass(Duration::from_millis(200));
+    pass_on_all_clocks(&mut world, 200);
     (world, leader, time_ms)
 }
 
@@ -63,7 +70,7 @@ fn a_wall_clock_that_is_set_changes_nothing() {
 #[test]
 fn a_write_after_a_pause_of_the_leader_is_not_dated_too_early() {
     // A single voter stays in its term, so no election sets the clock again.
-    let mut world = World::alone();
+    let mut world = World::with(1, 0);
     let leader = world.elect();
     world.pass(Duration::from_secs(1));
     let mut wall_ms = WALL_CLOCK_MS;
@@ -117,7 +124,6 @@ fn a_restart_of_everything_with_nothing_flushed_does_not_set_the_time_by_a_wall_
     let written = world.write(leader, "k");
     world.pass(Duration::from_secs(1));
     assert!(written.try_recv().unwrap().is_ok());
-    world.hear_formats(FORMAT_WITH_TRANSACTIONS);
     let after = time_of_a_write(&mut world, leader);
     assert!((before + 900..before + 5_000).contains(&after), "{after} follows on {before}");
 }
@@ -142,7 +148,7 @@ fn what_is_due_is_ended_once_its_time_has_come_and_not_before() {
 fn while_something_can_end_the_state_is_never_far_behind_the_leaders_time() {
     let (mut world, leader, time_ms) = begun();
     world.let_something_end_at(time_ms + HOUR_MS);
-    world.pass(Duration::from_secs(30));
+    pass_on_all_clocks(&mut world, 30_000);
     let marks = expiries(&world, leader);
     assert!((25..=31).contains(&marks), "{marks} in thirty seconds");
     let state_ms = world.nodes[leader].facts.time_ms;
@@ -160,7 +166,7 @@ fn one_end_is_under_way_at_a_time_and_a_follower_proposes_none() {
     for later in 0..3 {
         world.let_something_end_at(time_ms + later);
     }
-    world.pass(Duration::from_millis(600));
+    pass_on_all_clocks(&mut world, 600);
     for (node, log_last) in log_lasts.into_iter().enumerate() {
         let proposed = world.nodes[node].driver.status().log_last.0 - log_last;
         assert_eq!(proposed, u64::from(node == leader), "node {node}, and none is committed");
@@ -176,18 +182,6 @@ fn more_that_is_due_is_ended_by_the_next() {
     world.settle();
     assert_eq!(world.nodes[leader].facts.next_expiry_ms, None, "all of it is over at once");
     assert_eq!(expiries(&world, leader), 5);
-}
-
-#[test]
-fn nothing_is_ended_before_the_format_that_has_ends() {
-    let mut world = World::new();
-    let leader = world.elect();
-    world.let_something_end_at(1);
-    world.pass(Duration::from_secs(3));
-    assert_eq!(expiries(&world, leader), 0);
-    world.raise_formats();
-    world.pass(Duration::from_secs(1));
-    assert_eq!(expiries(&world, leader), 1);
 }
 
 /// During a leadership transfer, the core rejects proposals, so the next leader removes the expired

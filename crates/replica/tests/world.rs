@@ -21,7 +21,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
-use storage::format::{FORMAT_WITH_TRANSACTIONS, STATE_FORMAT, STATE_FORMAT_OLDEST};
+use storage::format::{STATE_FORMAT, STATE_FORMAT_OLDEST};
 use storage::payload::{BatchDecoder, Command, EncodedCommand, Put, StoredSettings};
 use storage::state::{Outcome, Tally, Work};
 
@@ -139,6 +139,7 @@ pub(crate) struct TestNode {
 /// The facts that an empty state machine reports.
 const NEW_STATE: StateFacts = StateFacts {
     format: STATE_FORMAT_OLDEST,
+    is_new: true,
     time_ms: 0,
     next_expiry_ms: None,
     rewritten_bytes: 0,
@@ -171,7 +172,7 @@ fn founding(founders: u64) -> MemberDirectory {
 }
 
 fn test_node(id: u64, founders: u64, lease_reads: bool, space: SpaceLimits) -> TestNode {
-    start_node(id, founders, lease_reads, space, Instant::ORIGIN, Vec::new(), FORMAT_WITH_TRANSACTIONS)
+    start_node(id, founders, lease_reads, space, Instant::ORIGIN, Vec::new(), STATE_FORMAT)
 }
 
 /// Starts a node with this log and an empty state. Its term is that of the last log entry.
@@ -227,8 +228,9 @@ impl TestNode {
         facts.time_ms = facts.time_ms.max(batch.time_ms().unwrap_or(0));
         for item in batch {
             let command = item.unwrap().command;
-            if let Command::RaiseFormat { to } = command {
-                facts.format = to;
+            facts.is_new = false;
+            if command == (Command::RaiseFormat { to: facts.format + 1 }) {
+                facts.format += 1;
             }
             if let Command::ReplaceSettings(settings) = &command {
                 self.settings = settings.clone().into();
@@ -267,33 +269,29 @@ impl World {
         World { nodes, cut_off: BTreeSet::new(), held_up: BTreeMap::new(), now: Instant::ORIGIN }
     }
 
-    /// Creates three members, and brings the newest format into effect.
-    pub(crate) fn in_newest_format() -> World {
+    /// Creates one initial member for each of these newest formats. They have announced nothing yet.
+    pub(crate) fn supporting(formats: &[u32]) -> World {
+        let (founders, space) = (formats.len() as u64, SpaceLimits::default());
+        let start =
+            |(id, format): (u64, &u32)| start_node(id, founders, false, space, Instant::ORIGIN, Vec::new(), *format);
+        World { nodes: (1..).zip(formats).map(start).collect(), ..World::new() }
+    }
+
+    /// Creates three members that have had a leader for a second.
+    pub(crate) fn running() -> World {
         World::with_settings(SettingValues::default())
     }
 
-    /// Creates a single member that supports the newest format.
-    pub(crate) fn alone() -> World {
-        let node = start_node(1, 1, false, SpaceLimits::default(), Instant::ORIGIN, Vec::new(), STATE_FORMAT);
-        World { nodes: vec![node], ..World::new() }
-    }
-
-    /// Like [`in_newest_format`](World::in_newest_format), with these values in the members' files.
+    /// Like [`running`](World::running), with these values in the members' files.
     pub(crate) fn with_settings(values: SettingValues) -> World {
-        World::in_format(STATE_FORMAT, values)
-    }
-
-    /// Like [`with_settings`](World::with_settings), for members that support only this format.
-    pub(crate) fn in_format(format: u32, values: SettingValues) -> World {
         let (now, file) = (Instant::ORIGIN, FileSettings { values, ..FileSettings::default() });
         let start = |id| {
             let lease_reads = values.of(Setting::LeaseReads) != 0;
-            let node = start_node(id, 3, lease_reads, SpaceLimits::default(), now, Vec::new(), format);
+            let node = start_node(id, 3, lease_reads, SpaceLimits::default(), now, Vec::new(), STATE_FORMAT);
             TestNode { driver: node.driver.with_settings(now, file, Arc::default()), ..node }
         };
         let mut world = World { nodes: (1..=3).map(start).collect(), ..World::new() };
-        world.hear_formats(format);
-        world.until("the format", |world| world.nodes.iter().all(|node| node.facts.format == format));
+        world.elect();
         world.pass(Duration::from_secs(1));
         world
     }
@@ -332,15 +330,7 @@ impl World {
         let founders = self.nodes.len() as u64;
         let nodes = (1..).zip(&self.nodes).map(|(id, node)| {
             assert_eq!(node.applied.last().map(|entry| entry.index), Some(node.driver.status().log_last));
-            start_node(
-                id,
-                founders,
-                false,
-                SpaceLimits::default(),
-                self.now,
-                node.applied.clone(),
-                FORMAT_WITH_TRANSACTIONS,
-            )
+            start_node(id, founders, false, SpaceLimits::default(), self.now, node.applied.clone(), STATE_FORMAT)
         });
         self.nodes = nodes.collect();
     }
@@ -427,22 +417,6 @@ impl World {
             node.ends_ms.insert(time_ms);
             node.facts.next_expiry_ms = node.ends_ms.first().copied();
             node.driver.handle(self.now, Input::StateReplaced { facts: node.facts, settings: node.settings.clone() });
-        }
-    }
-
-    /// Brings the newest format into effect on every node.
-    pub(crate) fn raise_formats(&mut self) {
-        self.hear_formats(FORMAT_WITH_TRANSACTIONS);
-        let raised = |world: &World| world.nodes.iter().all(|node| node.facts.format == FORMAT_WITH_TRANSACTIONS);
-        self.until("the newest format", raised);
-    }
-
-    /// Tells every node that all other nodes support this format.
-    pub(crate) fn hear_formats(&mut self, format_max: u32) {
-        for node in 0..self.nodes.len() {
-            for peer in (1..=self.nodes.len() as u64).map(NodeId) {
-                self.nodes[node].driver.handle(self.now, Input::PeerFormat { peer, format_max });
-            }
         }
     }
 

@@ -8,7 +8,7 @@ use raftkv_replica::consensus::driver::{
     WriteRequest,
 };
 use std::time::Duration;
-use storage::format::{STATE_FORMAT, STATE_FORMAT_OLDEST};
+use storage::format::STATE_FORMAT;
 use storage::payload::{Command, EncodedCommand, KeyRange, Put, RangeLimits, SessionCall, VALUES_IN_MEMORY_MAX};
 use storage::state::Work;
 
@@ -172,7 +172,6 @@ fn a_leader_elected_again_keeps_no_waiters_of_its_former_term() {
 #[test]
 fn a_leader_that_steps_down_releases_writes_that_may_be_sent_again() {
     let mut world = World::new();
-    world.raise_formats();
     let old = world.elect();
     world.cut_off.insert(old);
     let put = EncodedCommand::of(&Command::Put(Put::new(b"k", b"v")), None);
@@ -293,7 +292,8 @@ fn an_empty_log_that_is_large_on_disk_is_left_alone() {
         first_timestamp: 1,
     };
     let facts = StateFacts {
-        format: STATE_FORMAT_OLDEST,
+        format: STATE_FORMAT,
+        is_new: false,
         time_ms: 0,
         next_expiry_ms: None,
         rewritten_bytes: 0,

@@ -46,7 +46,7 @@ use serde::{Deserialize, Serialize};
 use std::net::{Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use storage::format::{STATE_FORMAT, STATE_FORMAT_OLDEST};
+use storage::format::{STATE_FORMAT, STATE_FORMAT_SERVED};
 
 /// The part of the uncommitted bytes that is left for renewals, and for small writes that pass a full window.
 const UNCOMMITTED_RESERVE_BYTES: usize = 3 << 20;
@@ -205,7 +205,7 @@ pub struct NodeConfig {
     /// The data directory. Default `data`.
     #[serde(default = "default_data_dir")]
     pub data_dir: PathBuf,
-    /// The newest log and state format that this node may use, from 2 to the newest format that the
+    /// The newest log and state format that this node may use, from 8 to the newest format that the
     /// binary supports, which is the default. The cluster does not activate a newer format, so all
     /// members can still be downgraded to a binary that does not support it.
     #[serde(default = "default_format_max", skip_serializing_if = "is_default_format_max")]
@@ -496,8 +496,14 @@ impl Configuration {
         let cluster = &self.cluster;
         within("cluster.key_bytes_max", cluster.key_bytes_max, 1, 64 << 10)?;
         within("cluster.value_bytes_max", cluster.value_bytes_max, 1, 30 << 20)?;
-        let format_max = u64::from(self.node.format_max);
-        within("node.format_max", format_max, u64::from(STATE_FORMAT_OLDEST), u64::from(STATE_FORMAT))?;
+        let format_max = self.node.format_max;
+        if !(STATE_FORMAT_SERVED..=STATE_FORMAT).contains(&format_max) {
+            let cause = format!(
+                "this version cannot serve in format {format_max}; remove the setting on every member, which lets the \
+                 cluster use format {STATE_FORMAT} and rules out a downgrade to a version before 0.3.0"
+            );
+            return Err(("node.format_max", cause));
+        }
         if let Some(quota_mib) = cluster.quota_mib {
             within("cluster.quota_mib", quota_mib, 16, 1 << 24)?;
         }

@@ -107,7 +107,7 @@ impl Monitor {
         let room = others.filter_map(|one| one.report.as_ref()?.disk_room_bytes).min();
         node.inbox.push(Input::OthersDiskRoom(room));
         let voters = all.iter().filter(|one| one.is_voter()).filter_map(|one| one.report.as_ref());
-        node.inbox.push(Input::LowDisks(voters.filter_map(disk_need).collect()));
+        node.inbox.push(Input::LowDisks(voters.filter(|it| it.is_disk_low).filter_map(|it| it.disk_need).collect()));
         self.health.history.lock().record(verdict, all, now_ms);
     }
 
@@ -144,10 +144,4 @@ impl Monitor {
     fn is_own(&self, member: &Member) -> bool {
         member.id == self.executor.node.members.own().0
     }
-}
-
-/// Version 0.2 does not say how much space it lacks.
-fn disk_need(report: &Report) -> Option<wire::SpaceNeed> {
-    let unknown = wire::SpaceNeed { wanted_bytes: u64::MAX, room_bytes: report.disk_room_bytes().cast_signed() };
-    report.is_disk_low.then(|| report.disk_need.unwrap_or(unknown))
 }

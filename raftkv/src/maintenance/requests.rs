@@ -66,7 +66,7 @@ impl Maintenance {
         let at_leader = async { Some(self.executor.ask(&self.executor.other_leader()?, &forwarded).await) };
         ticket.finish(match at_leader.await {
             Some(Ok(reply)) => Ok(reply.into()),
-            Some(Err(AdminError::Node(refused))) if refused.code() != ErrorCode::Unsupported => Err(refused.into()),
+            Some(Err(AdminError::Node(refused))) => Err(refused.into()),
             Some(Err(_)) | None => invitations::enrol(&self.invitations, &ticket, request).await,
         })
     }

@@ -90,7 +90,7 @@ pub struct NodeStatus {
     /// On a leader, the members that have lost acknowledged entries without noticing. They must be
     /// restarted.
     pub lost_logs: Vec<u64>,
-    /// The format in effect, which every member supports.
+    /// The format in effect.
     pub format: u32,
     /// Free space on the data directory's file system, in bytes, or zero if the system does not
     /// report it.

@@ -5,6 +5,7 @@ mod embedded;
 mod health;
 mod lifecycle;
 mod membership;
+mod new_cluster;
 mod one_address;
 mod quotas;
 mod settings;

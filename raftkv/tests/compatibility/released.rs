@@ -57,6 +57,8 @@ fn provision(name: &str) -> Cluster {
     let text = (0..3).fold(text, |text, next| {
         text.replace(&format!("127.0.0.1:{}\"", before + next), &format!("127.0.0.1:{}\"", after + next))
     });
+    // The upgrade removes the limit with which the old format was recorded.
+    let text: String = text.split_inclusive('\n').filter(|line| !line.starts_with("format_max")).collect();
     fs::write(node.folder.join(FILE_NAME), text).unwrap();
     node.config = Configuration::load(&node.folder.join(FILE_NAME)).unwrap();
     fs::remove_dir_all(node.data()).unwrap();
@@ -64,50 +66,49 @@ fn provision(name: &str) -> Cluster {
     cluster
 }
 
-/// Runs the node first with its old configuration, which limits the format, and then without the
-/// limit, as after an upgrade.
-async fn opens_whole(name: &str, format: u32) -> Cluster {
+/// Starts the node, which raises the format, and restarts it after a write.
+async fn opens_whole(name: &str) -> Cluster {
     let mut cluster = provision(name);
     cluster.start_all().await;
     let exported = cluster.cli(&["export"]);
     assert!(exported.status.success(), "{}\n{}", stderr(&exported), cluster.logs());
     let kept = fs::read(released(format!("{name}.ndjson"))).unwrap();
     assert!(exported.stdout == kept, "the export differs:\n{}", String::from_utf8_lossy(&exported.stdout));
-    assert_eq!(cluster.nodes[0].status().await.unwrap().format, format);
     cluster.client().put(("a new key", "a new value")).await.unwrap();
 
     assert!(cluster.nodes[0].stop().success(), "{}", cluster.logs());
-    let path = cluster.nodes[0].folder.join(FILE_NAME);
-    let text = fs::read_to_string(&path).unwrap();
-    fs::write(&path, text.replace(&format!("format_max = {format}\n"), "")).unwrap();
     cluster.start_all().await;
     assert_eq!(cluster.client().get("a new key").await.unwrap().kv.unwrap().value, "a new value");
     let exported = cluster.cli(&["export", "--prefix", "k/"]);
     let kept: Vec<&[u8]> =
         kept.split_inclusive(|byte| *byte == b'\n').filter(|line| line.starts_with(b"{\"key\":\"k/")).collect();
-    assert!(exported.stdout == kept.concat(), "the raise of the format changed something");
+    assert!(exported.stdout == kept.concat(), "the restart changed something");
     cluster
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_format_2_opens_whole() {
-    opens_whole("format-2", 2).await;
+    opens_whole("format-2").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_format_3_opens_whole() {
-    opens_whole("format-3", 3).await;
+    opens_whole("format-3").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn data_of_format_4_opens_whole() {
-    opens_whole("format-4", 4).await;
+async fn data_of_format_4_opens_whole_and_its_revisions_have_no_time() {
+    let cluster = opens_whole("format-4").await;
+    cluster.says("raftkv-cli get k/0001 --at 1h", 1, "from before its upgrade have no time");
+    cluster.sh("raftkv-cli put k/0000 dated");
+    cluster.says("raftkv-cli history k/0000 --times", 0, "written before the upgrade");
+    assert_eq!(cluster.sh("raftkv-cli history k/0000 --times | cut -f2 | cut -c1 | tail -2"), "-\n2");
 }
 
 /// The state of this format also has users, and access control is enabled.
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_format_5_opens_whole() {
-    opens_whole("format-5", 5).await;
+    opens_whole("format-5").await;
 }
 
 /// This state was migrated from etcd at revision 23, and has an alarm.
@@ -147,7 +148,7 @@ async fn data_of_format_7_opens_whole() {
 /// The key had a short value at revision 2 and a long one at revision 3, and was then deleted.
 #[tokio::test(flavor = "multi_thread")]
 async fn both_kinds_of_history_of_format_7_open_whole() {
-    let cluster = opens_whole("format-7-history", 7).await;
+    let cluster = opens_whole("format-7-history").await;
     for (revision, value) in [(2, "short".to_owned()), (3, "long".repeat(100))] {
         assert_eq!(cluster.sh(&format!("raftkv-cli get gone --rev {revision}")).trim(), value);
     }
@@ -156,13 +157,13 @@ async fn both_kinds_of_history_of_format_7_open_whole() {
 /// A follower, which was then removed, has forwarded all writes. They are only in the log.
 #[tokio::test(flavor = "multi_thread")]
 async fn forwarded_commands_of_format_7_are_replayed() {
-    opens_whole("format-7-forwarded", 7).await;
+    opens_whole("format-7-forwarded").await;
 }
 
 /// The settings and a priority are in a row of the flushed state.
 #[tokio::test(flavor = "multi_thread")]
 async fn settings_of_format_7_are_kept() {
-    let cluster = opens_whole("format-7-settings", 7).await;
+    let cluster = opens_whole("format-7-settings").await;
     cluster.sh(r"raftkv-cli settings -o plain | grep -P 'quota_mib\t8GiB\tcluster'");
     assert_eq!(cluster.sh("raftkv-cli settings get election_timeout_ms"), "2s");
     assert!(cluster.sh("raftkv-cli member list -o json").contains(r#""priority":70"#));
@@ -171,7 +172,7 @@ async fn settings_of_format_7_are_kept() {
 /// The quotas, the size of their prefix and the owner of a lease are in rows of the flushed state.
 #[tokio::test(flavor = "multi_thread")]
 async fn quotas_of_format_7_are_kept() {
-    let cluster = opens_whole("format-7-quotas", 7).await;
+    let cluster = opens_whole("format-7-quotas").await;
     assert_eq!(cluster.sh("raftkv-cli quota"), "prefix\tk/\tkeys\t2\t2\nuser\tadmin\tleases\t1\t5");
     cluster.says("raftkv-cli put k/c three", 5, "may have 2 keys");
 }
@@ -179,7 +180,7 @@ async fn quotas_of_format_7_are_kept() {
 /// The time of the first value is in rows of the flushed state. The second value and its period are only in the log.
 #[tokio::test(flavor = "multi_thread")]
 async fn times_of_format_7_are_kept() {
-    let cluster = opens_whole("format-7-times", 7).await;
+    let cluster = opens_whole("format-7-times").await;
     assert_eq!(cluster.sh("raftkv-cli get k/a --at 2025-01-01T12:30:00Z"), "one");
     assert_eq!(cluster.sh("raftkv-cli get k/a --at 2025-01-01T13:30:00Z"), "two");
 }
@@ -187,7 +188,7 @@ async fn times_of_format_7_are_kept() {
 /// A restore has kept revision 2 and resumed at 1002. A hold of revision 2 is only in the log.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_fork_and_the_hold_of_format_8_are_kept() {
-    let cluster = opens_whole("format-8", 8).await;
+    let cluster = opens_whole("format-8").await;
     assert_eq!(cluster.sh("raftkv-cli get k/a --rev 2"), "one");
     cluster.says("raftkv-cli get k/a --rev 3", 1, "compacted");
     cluster.until("raftkv-cli status 2>&1 | grep 'holds revision 2 '").await;
@@ -196,13 +197,13 @@ async fn the_fork_and_the_hold_of_format_8_are_kept() {
 /// A follower, which was then removed, has forwarded the writes of the CLI in their sessions. They are only in the log.
 #[tokio::test(flavor = "multi_thread")]
 async fn forwarded_commands_in_sessions_of_format_8_are_replayed() {
-    opens_whole("format-8-forwarded", 8).await;
+    opens_whole("format-8-forwarded").await;
 }
 
 /// This directory also has the cluster's keys, and a receipt that was issued when it was written.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_audited_log_of_format_5_goes_on() {
-    let cluster = opens_whole("format-5-audit", 5).await;
+    let cluster = opens_whole("format-5-audit").await;
     for line in ["put color green --receipt new", "audit --trust keys --receipt receipt --receipt new"] {
         let mut cli = cluster.cli_at(&cluster.endpoints());
         let output = cli.current_dir(cluster.nodes[0].data()).args(line.split(' ')).args(["--timeout", "30s"]).output();

@@ -1,81 +1,69 @@
-//! Tests a rolling upgrade of real processes. While some members run the older version, nothing is
-//! written that it does not understand. Once all members are upgraded, the format is raised, and
-//! the older version refuses to start. The older version is simulated with the current version and
-//! `node.format_max`.
+//! Tests clusters in which version 0.3.0 still uses a format in which this version does not serve
+//! (`docs/decisions/0047-formats.md`). `make test-upgrade` runs these tests.
 
-use crate::common::{Cluster, TestNode, eventually};
-use raftkv::config::FILE_NAME;
-use std::fs;
-use storage::format::{STATE_FORMAT, STATE_FORMAT_OLDEST};
+use crate::common::https::request;
+use crate::common::{Cluster, TestNode, eventually, tool};
+use axum::body::Body;
+use hyper::Request;
+use std::process::Command;
 
-/// Limits the node to the older format, or removes the limit.
-fn hold_back(node: &TestNode, held: bool) {
-    let path = node.folder.join(FILE_NAME);
-    let text = fs::read_to_string(&path).unwrap();
-    let line = format!("format_max = {STATE_FORMAT_OLDEST}\n");
-    let text = text.replace(&line, "");
-    fs::write(path, if held { text.replace("[node]\n", &format!("[node]\n{line}")) } else { text }).unwrap();
+fn start_previous_version(node: &mut TestNode) {
+    node.start_with(Command::new(tool("released-d68dd375", "raftkv")));
 }
 
-async fn all_are_at(cluster: &Cluster, format: u32) {
-    eventually("the format is in effect everywhere", || async {
-        for node in &cluster.nodes {
-            if node.status().await?.format != format {
-                return None;
-            }
+/// Waits until these nodes have this format and the same state.
+async fn agree_in_format(nodes: &[TestNode], format: u32) {
+    eventually("the format and the same state", async || {
+        let mut hashes = Vec::new();
+        for node in nodes {
+            hashes.push(node.status().await.filter(|status| status.format == format)?.state_hash);
         }
-        Some(())
+        hashes.iter().all(|hash| *hash == hashes[0]).then_some(())
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: make test-all"]
-async fn the_last_node_to_be_upgraded_raises_the_format_and_closes_the_way_back() {
+#[ignore = "needs the released programs: make test-upgrade"]
+async fn a_member_that_is_held_at_format_7_is_refused_until_the_setting_is_removed() {
     let mut cluster = Cluster::provision(3);
-    hold_back(&cluster.nodes[2], true);
-    cluster.start_all().await;
-    cluster.client().put(("before", "the last upgrade")).await.unwrap();
-    // Change the leader a few times, so that both upgraded nodes get the chance to raise the
-    // format. A leader checks that twice a second. It must wait for the last node.
-    for round in 0..4 {
-        let leader = cluster.agreed_leader().await;
-        cluster.nodes[leader].stop();
-        cluster.nodes[leader].start();
-        cluster.agreed_leader().await;
-        cluster.client().put((format!("round{round}"), "value")).await.unwrap();
-    }
-    for status in cluster.settled().await {
-        assert_eq!(status.format, STATE_FORMAT_OLDEST, "{}", cluster.logs());
-    }
-    // Downgrading to the older version is still possible.
-    assert!(cluster.nodes[0].stop().success());
-    hold_back(&cluster.nodes[0], true);
-    cluster.nodes[0].start();
-    cluster.agreed_leader().await;
-    cluster.client().put(("back", "and forth")).await.unwrap();
-    // Upgrade the remaining nodes.
+    cluster.sh("sed -i '/^.node.$/a format_max = 7' out/n1/raftkv.toml");
+    cluster.says("raftkv start --dir out/n1", 2, "remove the setting on every member");
+    cluster.nodes.iter_mut().for_each(start_previous_version);
+    agree_in_format(&cluster.nodes, 7).await;
+    cluster.until("raftkv-cli put k v").await;
+
+    cluster.nodes[2].stop();
+    cluster.nodes[2].start();
     for node in [0, 2] {
-        assert!(cluster.nodes[node].stop().success());
-        hold_back(&cluster.nodes[node], false);
-        cluster.nodes[node].start();
-        cluster.agreed_leader().await;
+        cluster.nodes[node].logs("node 1 does not support format 8, which node 3 needs: remove node.format_max").await;
     }
-    all_are_at(&cluster, STATE_FORMAT).await;
-    cluster.client().put(("after", "the last upgrade")).await.unwrap();
-    let statuses = cluster.settled().await;
-    assert!(statuses.iter().all(|status| status.state_hash == statuses[0].state_hash), "{statuses:#?}");
-    // The older version rejects the newer state and does not change it.
-    let behind = (cluster.agreed_leader().await + 1) % 3;
-    assert!(cluster.nodes[behind].stop().success());
-    hold_back(&cluster.nodes[behind], true);
-    cluster.nodes[behind].start();
-    let refused = cluster.nodes[behind].wait();
-    assert_eq!(refused.code(), Some(8), "{}", cluster.nodes[behind].log());
-    let log = cluster.nodes[behind].log();
-    assert!(log.contains("formats up to 2") && log.contains("nothing was changed"), "{log}");
-    hold_back(&cluster.nodes[behind], false);
-    cluster.nodes[behind].start();
-    cluster.agreed_leader().await;
-    assert_eq!(cluster.client().get("after").await.unwrap().kv.unwrap().value, "the last upgrade");
+
+    cluster.nodes[0].stop();
+    cluster.sh("sed -i /format_max/d out/n1/raftkv.toml");
+    start_previous_version(&mut cluster.nodes[0]);
+    agree_in_format(&cluster.nodes, 8).await;
+    assert_eq!(cluster.client_at(2).get("k").await.unwrap().kv.unwrap().value, "v");
+}
+
+/// The fifth member never starts, so a leader of version 0.3.0 stays in format 2.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the released programs: make test-upgrade"]
+async fn a_node_serves_under_a_leader_in_format_2_and_raises_the_format_once_it_leads() {
+    let mut cluster = Cluster::provision_with(5, &["--bootstrap", "marker"]);
+    cluster.nodes[..3].iter_mut().for_each(start_previous_version);
+    cluster.until("raftkv-cli put k before").await;
+    cluster.nodes[3].start();
+    agree_in_format(&cluster.nodes[..4], 2).await;
+    let send = async |it: hyper::http::request::Builder, body: &'static str| {
+        request(&cluster, &cluster.nodes[3], it.uri("/v1/kv/k").body(Body::from(body)).unwrap()).await
+    };
+    let written = send(Request::builder().method("PUT"), "forwarded").await;
+    assert!(written.status.is_success(), "{written:?}");
+    assert_eq!(send(Request::builder(), "").await.body, "forwarded");
+    agree_in_format(&cluster.nodes[..4], 2).await;
+
+    cluster.until("raftkv-cli leader transfer 4").await;
+    assert_eq!(cluster.sh("raftkv-cli lock job -- echo held"), "held");
+    agree_in_format(&cluster.nodes[..4], 8).await;
 }

@@ -194,18 +194,6 @@ async fn votes_are_signed_only_while_auditing_is_enabled() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn switching_on_waits_for_the_format() {
-    let mut cluster = Cluster::provision(1);
-    cluster.sh("sed -i '/^.node.$/a format_max = 4' out/n1/raftkv.toml");
-    cluster.start_all().await;
-    cluster.says("raftkv-cli audit enable --timeout 3s", 5, "node 1 supports format 4");
-    cluster.nodes[0].stop();
-    cluster.sh("sed -i /^format_max/d out/n1/raftkv.toml");
-    cluster.nodes[0].start();
-    cluster.sh("raftkv-cli audit enable; raftkv-cli audit");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn an_auditor_needs_no_role_and_a_receipt_needs_to_read() {
     let cluster = Cluster::audited(1).await;
     cluster.sh("raftkv-cli put secret value; raftkv-cli user certificate eve --ca-dir out/ca --out eve

@@ -32,8 +32,8 @@ async fn changes_that_would_break_a_restart_are_found_while_the_node_runs() {
     let taken = UdpSocket::bind(("127.0.0.1", free_runs_of_three(1).unwrap()[0])).unwrap();
     let api = cluster.nodes[0].config.node.listen_api.unwrap().to_string();
     cluster.sh("cp out/n1/raftkv.toml good");
-    cluster.nodes[0].set("node", "format_max", toml_edit::Value::from(2));
-    cluster.says(CHECK, 8, "format");
+    let hold_back = "sed -i '/^.node.$/a format_max = 7' out/n1/raftkv.toml";
+    cluster.says(&format!("{hold_back}; {CHECK}"), 2, "remove the setting on every member");
     cluster.sh("cp good out/n1/raftkv.toml");
     for (table, key, value, code, words) in [
         ("node", "listen_peer", taken.local_addr().unwrap().to_string().into(), 1, "stop the process that uses"),

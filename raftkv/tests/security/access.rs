@@ -7,7 +7,6 @@ use axum::body::Body;
 use client::{AccessChange, Client, Error, Permission, Put, Range, Watch, WatchEvent};
 use protocol::proto::client as wire;
 use protocol::{Request, Response};
-use raftkv::config::FILE_NAME;
 use std::fs;
 use std::path::PathBuf;
 use transport::{ClientConnection, Credentials};
@@ -303,28 +302,6 @@ async fn users_and_roles_survive_restarts_and_reach_a_node_that_lost_everything(
     fs::remove_dir_all(cluster.nodes[node].data()).unwrap();
     cluster.nodes[node].start();
     eventually("the node to be guarded after its repair", || denied(&cluster, node)).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn nothing_is_switched_on_before_every_member_knows_users() {
-    let mut cluster = Cluster::provision(3);
-    let path = cluster.nodes[2].folder.join(FILE_NAME);
-    let text = fs::read_to_string(&path).unwrap();
-    fs::write(&path, text.replace("[node]\n", "[node]\nformat_max = 4\n")).unwrap();
-    cluster.start_all().await;
-    let enable = ["auth", "enable", "--become-root", "--timeout", "2s"];
-    // The command retries until its timeout. If that expires during an attempt, the outcome is unknown.
-    let refused =
-        eventually("a known outcome", async || Some(cluster.cli(&enable)).filter(|it| it.status.code() != Some(6)))
-            .await;
-    assert_eq!(refused.status.code(), Some(5), "{}", stderr(&refused));
-    assert!(stderr(&refused).contains("node 3 supports format 4"), "{}", stderr(&refused));
-    assert!(cluster.cli(&["put", "k", "v"]).status.success());
-    assert!(cluster.nodes[2].stop().success());
-    fs::write(&path, text).unwrap();
-    cluster.nodes[2].start();
-    eventually("access control to be switched on", || async { cluster.cli(&enable).status.success().then_some(()) })
-        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -58,33 +58,28 @@ async fn a_revocation_closes_open_connections_and_survives_a_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deletion_ends_the_credentials_of_its_user_in_one_entry() {
-    for format in [6, 7] {
-        let mut cluster = Cluster::provision(1);
-        cluster.nodes[0].set("node", "format_max", format);
-        cluster.start_all().await;
-        let node = &cluster.nodes[0];
-        cluster
-            .sh("raftkv-cli auth enable --become-root; raftkv-cli user add ann --role root; raftkv-cli user add bob");
-        cluster.sh("raftkv-cli token create ann --login; raftkv-cli token create bob");
-        let bearer = format!("Bearer {}", cluster.sh("raftkv-cli token create ann"));
-        let read = async || {
-            let request = Request::get("/raft/members").header("authorization", &bearer).body(Body::empty());
-            request_with(&cluster, node, None, request.unwrap()).await.status
-        };
-        assert_eq!(read().await, StatusCode::OK);
+    let cluster = Cluster::start(1).await;
+    let node = &cluster.nodes[0];
+    cluster.sh("raftkv-cli auth enable --become-root; raftkv-cli user add ann --role root; raftkv-cli user add bob");
+    cluster.sh("raftkv-cli token create ann --login; raftkv-cli token create bob");
+    let bearer = format!("Bearer {}", cluster.sh("raftkv-cli token create ann"));
+    let read = async || {
+        let request = Request::get("/raft/members").header("authorization", &bearer).body(Body::empty());
+        request_with(&cluster, node, None, request.unwrap()).await.status
+    };
+    assert_eq!(read().await, StatusCode::OK);
 
-        let change = Some(Change::DeleteUser("ann".to_owned()));
-        let request = protocol::Request::AccessChange(AccessChangeRequest { change, session: None });
-        let before = node.status().await.unwrap();
-        cluster.connection(0).await.call_within(request, DEADLINE).await.unwrap();
-        let after = node.status().await.unwrap();
-        assert_eq!(after.revision - before.revision, if format == 7 { 1 } else { 2 });
-        cluster.sh("raftkv-cli user add ann --role root");
-        assert_eq!(read().await, StatusCode::UNAUTHORIZED);
-        let tokens = cluster.sh("raftkv-cli token list -o json | grep -o '\"name\":\"[a-z]*'");
-        assert_eq!(tokens, "\"name\":\"bob");
-        assert!(cluster.sh("raftkv-cli cert clients -o json").contains("ann"));
-    }
+    let change = Some(Change::DeleteUser("ann".to_owned()));
+    let request = protocol::Request::AccessChange(AccessChangeRequest { change, session: None });
+    let before = node.status().await.unwrap();
+    cluster.connection(0).await.call_within(request, DEADLINE).await.unwrap();
+    let after = node.status().await.unwrap();
+    assert_eq!(after.revision - before.revision, 1);
+    cluster.sh("raftkv-cli user add ann --role root");
+    assert_eq!(read().await, StatusCode::UNAUTHORIZED);
+    let tokens = cluster.sh("raftkv-cli token list -o json | grep -o '\"name\":\"[a-z]*'");
+    assert_eq!(tokens, "\"name\":\"bob");
+    assert!(cluster.sh("raftkv-cli cert clients -o json").contains("ann"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

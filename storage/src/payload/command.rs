@@ -1,12 +1,8 @@
 //! The commands, and the properties of each command that admission and batching need.
 
 use super::{
-    AccessChange, Alarm, EndedCredentials, HistoryCommand, KeyRange, LeaseBinding, LeaseLimits, MigrationCommand,
-    Owner, Put, RangeLimits, SessionCall, StoredSettings, Transaction, VALUES_IN_MEMORY_MAX, WorkKind,
-};
-use crate::format::{
-    FORMAT_WITH_ACCESS, FORMAT_WITH_CONTROL, FORMAT_WITH_SETTINGS, FORMAT_WITH_TRANSACTIONS, FORMAT_WITH_USER_DELETION,
-    STATE_FORMAT_OLDEST,
+    AccessChange, Alarm, EndedCredentials, HistoryCommand, KeyRange, LeaseLimits, MigrationCommand, Owner, Put,
+    RangeLimits, SessionCall, StoredSettings, Transaction, VALUES_IN_MEMORY_MAX, WorkKind,
 };
 
 /// The number of responses that a session may store without counting as growth. A client needs
@@ -35,14 +31,13 @@ pub enum Command<'a> {
         to: u32,
     },
     /// Evaluates compares, and atomically applies one of two lists of operations at one revision.
-    /// Requires format 4.
     Transaction {
         /// The compares and operations.
         transaction: Transaction<'a>,
         /// How much the whole transaction may read and delete.
         limits: RangeLimits,
     },
-    /// Creates a lease. Requires format 4.
+    /// Creates a lease.
     GrantLease {
         /// The lease ID, or zero to assign the next free ID.
         id: u64,
@@ -51,18 +46,18 @@ pub enum Command<'a> {
         /// The maximum number of leases, and of keys bound to this lease.
         limits: LeaseLimits,
     },
-    /// Restarts the time to live of a lease. Requires format 4.
+    /// Restarts the time to live of a lease.
     KeepLeaseAlive {
         /// The lease ID.
         id: u64,
     },
-    /// Revokes a lease and deletes its keys at one revision. Requires format 4.
+    /// Revokes a lease and deletes its keys at one revision.
     RevokeLease {
         /// The lease ID.
         id: u64,
     },
     /// Expires the leases and sessions that are due at the time of the batch, starting with the
-    /// most overdue. Proposed by a leader, never by a client. Requires format 4.
+    /// most overdue. Proposed by a leader, never by a client.
     Expire {
         /// The maximum number of leases to expire.
         leases_max: u32,
@@ -72,12 +67,12 @@ pub enum Command<'a> {
         /// keys it has.
         keys_max: u32,
     },
-    /// Compacts history: discards everything that only older revisions need. Requires format 4.
+    /// Compacts history: discards everything that only older revisions need.
     Compact {
         /// The oldest revision that will be readable.
         revision: u64,
     },
-    /// Opens a session, in which a retry has no further effect. Requires format 4.
+    /// Opens a session, in which a retry has no further effect.
     OpenSession {
         /// Its time to live in milliseconds, which each command in the session restarts.
         ttl_ms: u64,
@@ -86,40 +81,40 @@ pub enum Command<'a> {
         /// The maximum number of responses stored for this session.
         answers_max: u32,
     },
-    /// Closes a session and drops its responses. Requires format 4.
+    /// Closes a session and drops its responses.
     CloseSession {
         /// The session ID.
         id: u64,
     },
-    /// Changes users and roles, or switches access control on or off. Requires format 5.
+    /// Changes users and roles, or switches access control on or off.
     ChangeAccess(AccessChange),
     /// Changes users and roles, and ends the credentials of the user that the change deletes. Both
-    /// parts are applied or neither. Requires format 7.
+    /// parts are applied or neither.
     DeleteUser {
         /// The change, which removes the user.
         change: AccessChange,
         /// The credentials that a new user with the same name must not inherit.
         credentials: Box<EndedCredentials<'a>>,
     },
-    /// Raises or disarms an alarm. Requires format 6.
+    /// Raises or disarms an alarm.
     SetAlarm {
         /// The alarm.
         alarm: Alarm,
         /// Whether the alarm is active afterwards.
         is_active: bool,
     },
-    /// Records a revocation of client certificates. Requires format 6.
+    /// Records a revocation of client certificates.
     RevokeCertificates {
         /// Names the certificates. The state machine does not interpret it.
         subject: &'a [u8],
         /// In seconds since 1970. The subject keeps its latest time.
         time: u64,
     },
-    /// Advances a migration from etcd. Requires format 6 or 7.
+    /// Advances a migration from etcd.
     Migrate(MigrationCommand<'a>),
-    /// Replaces all settings that are stored in the cluster. Requires format 7.
+    /// Replaces all settings that are stored in the cluster.
     ReplaceSettings(Box<StoredSettings>),
-    /// Dates the history, or discards a part of it. Requires format 7.
+    /// Dates the history, or discards a part of it.
     History(HistoryCommand),
 }
 
@@ -128,41 +123,15 @@ pub enum Command<'a> {
 pub struct BatchItem<'a> {
     /// Its session, if it has one.
     pub session: Option<SessionCall>,
-    /// The user who sent the command, if access control was enabled at that time. Requires format
-    /// 5.
+    /// The user who sent the command, if access control was enabled at that time.
     pub user: Option<&'a str>,
-    /// The caller that will own the new lease or session. Requires format 7.
+    /// The caller that will own the new lease or session.
     pub owner: Option<Box<Owner>>,
     /// The command.
     pub command: Command<'a>,
 }
 
 impl Command<'_> {
-    /// The oldest format in effect that allows this command in the log.
-    #[must_use]
-    pub fn format(&self) -> u32 {
-        match self {
-            Command::Put(Put { value: Some(_), lease: LeaseBinding::None, .. })
-            | Command::DeleteRange { .. }
-            | Command::RaiseFormat { .. } => STATE_FORMAT_OLDEST,
-            Command::Put(_)
-            | Command::Transaction { .. }
-            | Command::GrantLease { .. }
-            | Command::KeepLeaseAlive { .. }
-            | Command::RevokeLease { .. }
-            | Command::Expire { .. }
-            | Command::Compact { .. }
-            | Command::OpenSession { .. }
-            | Command::CloseSession { .. } => FORMAT_WITH_TRANSACTIONS,
-            Command::ChangeAccess(_) => FORMAT_WITH_ACCESS,
-            Command::SetAlarm { .. } | Command::RevokeCertificates { .. } => FORMAT_WITH_CONTROL,
-            Command::Migrate(command) => command.format(),
-            Command::ReplaceSettings(_) => FORMAT_WITH_SETTINGS,
-            Command::History(command) => command.format(),
-            Command::DeleteUser { .. } => FORMAT_WITH_USER_DELETION,
-        }
-    }
-
     /// Whether the command has neither a session nor a user. Such a command is idempotent, and the
     /// leader checks the sender's permission before it proposes the command.
     #[must_use]

@@ -5,7 +5,6 @@
 use super::decode::Reader;
 use super::encode::{length_u32, put_bytes};
 use super::{Command, DecodeError, HistoryCommand, InvalidCommand, KIND_CONTROL, StoredSettings, UnknownFeature};
-use crate::format::{FORMAT_WITH_CONTROL, FORMAT_WITH_CUT_OVER};
 use bytes::{BufMut, BytesMut};
 
 const RAISE_ALARM: u8 = 1;
@@ -222,15 +221,6 @@ impl MigrationCommand<'_> {
     /// Whether the command adds data.
     pub(super) fn is_growth(&self) -> bool {
         matches!(self, MigrationCommand::Step { step, .. } if [COPY, REPLAY, REPLAY_IN_COPY].contains(&step.kind()))
-    }
-
-    /// The first format that has the command.
-    pub(super) fn format(&self) -> u32 {
-        match self {
-            MigrationCommand::CutOver { .. } | MigrationCommand::ChangeNotes(_) => FORMAT_WITH_CUT_OVER,
-            MigrationCommand::Step { step, .. } if step.kind() > REVOKE => FORMAT_WITH_CUT_OVER,
-            MigrationCommand::Claim { .. } | MigrationCommand::Step { .. } => FORMAT_WITH_CONTROL,
-        }
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {

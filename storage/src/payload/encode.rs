@@ -12,9 +12,6 @@ use super::{
     KIND_TRANSACTION, KeyRange, LeaseBinding, Operation, Owner, Put, RangeRead, SessionCall, TIME_BYTES, Transaction,
     VERSION_WITHOUT_TIME, WorkKind,
 };
-use crate::format::{
-    FORMAT_WITH_ACCESS, FORMAT_WITH_FORWARDING, FORMAT_WITH_OWNERS, FORMAT_WITH_SHORTCUTS, FORMAT_WITH_TRANSACTIONS,
-};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// The longest header of a command: length, kind, session, sequence, oldest.
@@ -45,7 +42,6 @@ pub(super) const READ_NUMBERS: usize = 6;
 pub struct EncodedCommand {
     bytes: Bytes,
     session: Option<SessionCall>,
-    format: u32,
     values_in_memory: u32,
     work_kind: WorkKind,
     is_growth: bool,
@@ -74,28 +70,18 @@ impl EncodedCommand {
     pub fn split(payload: &Bytes) -> Result<Vec<EncodedCommand>, DecodeError> {
         let (mut decoder, mut commands) = (BatchDecoder::new(payload), Vec::new());
         while let Some(bytes) = decoder.next_undecoded().transpose()? {
-            let BatchItem { session, user, owner, command } = decode_item(bytes)?;
+            let BatchItem { session, command, .. } = decode_item(bytes)?;
             // An encoded command includes the length in front of it.
             let start = bytes.as_ptr().addr() - payload.as_ptr().addr();
-            let mut encoded =
-                EncodedCommand::describe(payload.slice(start - 4..start + bytes.len()), &command, session);
-            let wrappers = [
-                user.map(|_| FORMAT_WITH_ACCESS),
-                owner.map(|_| FORMAT_WITH_OWNERS),
-                encoded.tag().map(|_| encoded.forwarding_format()),
-            ];
-            encoded.format = wrappers.into_iter().flatten().fold(encoded.format, u32::max);
-            commands.push(encoded);
+            commands.push(EncodedCommand::describe(payload.slice(start - 4..start + bytes.len()), &command, session));
         }
         Ok(commands)
     }
 
     fn describe(bytes: Bytes, command: &Command<'_>, session: Option<SessionCall>) -> EncodedCommand {
-        let format = if session.is_some() { FORMAT_WITH_TRANSACTIONS } else { 0 };
         EncodedCommand {
             bytes,
             session,
-            format: format.max(command.format()),
             values_in_memory: command.values_in_memory(),
             work_kind: command.work_kind(),
             is_growth: command.is_growth(session),
@@ -109,17 +95,17 @@ impl EncodedCommand {
     /// Returns the same command, attributed to this user.
     #[must_use]
     pub fn as_user(&self, user: &str) -> EncodedCommand {
-        self.wrapped(KIND_AS_USER, [&length_u32(user.len()).to_be_bytes(), user.as_bytes()], FORMAT_WITH_ACCESS)
+        self.wrapped(KIND_AS_USER, [&length_u32(user.len()).to_be_bytes(), user.as_bytes()])
     }
 
     /// Returns the same command, with the owner of the lease or the session that it creates. Call this
     /// before [`as_user`](EncodedCommand::as_user).
     #[must_use]
     pub fn owned_by(&self, owner: &Owner) -> EncodedCommand {
-        self.wrapped(KIND_OWNED, [&owner.encode(), &[]], FORMAT_WITH_OWNERS)
+        self.wrapped(KIND_OWNED, [&owner.encode(), &[]])
     }
 
-    fn wrapped(&self, kind: u8, prefix: [&[u8]; 2], format: u32) -> EncodedCommand {
+    fn wrapped(&self, kind: u8, prefix: [&[u8]; 2]) -> EncodedCommand {
         // Length, kind and session stay at the front; the prefix and the kind of the command follow.
         let session_bytes = if self.session.is_some() { 24 } else { 16 };
         let (header, body) = self.bytes[4..].split_at(1 + session_bytes);
@@ -131,19 +117,7 @@ impl EncodedCommand {
         prefix.into_iter().for_each(|part| out.put_slice(part));
         out.put_u8(header[0]);
         out.put_slice(body);
-        EncodedCommand { bytes: out.freeze(), format: self.format.max(format), ..self.clone() }
-    }
-
-    /// The oldest format in effect that allows this command in the log.
-    #[must_use]
-    pub fn format(&self) -> u32 {
-        self.format
-    }
-
-    /// The oldest format in effect in which a follower may forward this command.
-    #[must_use]
-    pub fn forwarding_format(&self) -> u32 {
-        if self.session.is_some() { FORMAT_WITH_SHORTCUTS } else { FORMAT_WITH_FORWARDING }
+        EncodedCommand { bytes: out.freeze(), ..self.clone() }
     }
 
     /// The session of the command, if it has one.

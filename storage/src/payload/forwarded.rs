@@ -86,7 +86,7 @@ mod tests {
 
         let [split] = &EncodedCommand::split(&payload).unwrap()[..] else { panic!("there is one command") };
         let tag = ForwardTag { process: 9, number: 1 };
-        assert_eq!((split.tag(), split.session(), split.format()), (Some(tag), Some(call), 8));
+        assert_eq!((split.tag(), split.session()), (Some(tag), Some(call)));
     }
 
     #[test]
@@ -109,7 +109,7 @@ mod tests {
 
         let mut again = BatchEncoder::new();
         for ((split, command), tag) in EncodedCommand::split(&tagged).unwrap().iter().zip(&commands).zip(tags) {
-            assert_eq!((split.tag(), split.format() == 7), (tag, tag.is_some()));
+            assert_eq!(split.tag(), tag);
             assert_eq!((split.work_kind(), split.is_growth()), (command.work_kind(), command.is_growth()));
             again.append_encoded(split);
         }

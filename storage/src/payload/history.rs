@@ -3,7 +3,6 @@
 use super::InvalidCommand;
 use super::control::put_start;
 use super::decode::Reader;
-use crate::format::{FORMAT_WITH_HOLDS, FORMAT_WITH_TIMES};
 use bytes::{BufMut, BytesMut};
 
 const SET_CLOCK: u8 = 20;
@@ -80,17 +79,6 @@ pub enum HistoryCommand {
 }
 
 impl HistoryCommand {
-    pub(super) fn format(self) -> u32 {
-        match self {
-            HistoryCommand::SetClock { .. } | HistoryCommand::CompactOlder { .. } | HistoryCommand::ForgetResponses => {
-                FORMAT_WITH_TIMES
-            }
-            HistoryCommand::Hold { .. }
-            | HistoryCommand::CompactUnheld { .. }
-            | HistoryCommand::DisputeClock { .. } => FORMAT_WITH_HOLDS,
-        }
-    }
-
     pub(super) fn encode(self, out: &mut BytesMut) {
         match self {
             HistoryCommand::SetClock { offset_ms, is_confirmed } => {

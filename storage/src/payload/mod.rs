@@ -26,10 +26,7 @@
 //! an empty key. On every node, invalid bytes result in
 //! [`Outcome::Invalid`](crate::state::Outcome::Invalid) and change nothing.
 //!
-//! A batch of version 2 carries the cluster's time. Versions, kinds and flags are written only if
-//! the *format in effect* allows them (`format.rs`, [`EncodedCommand::format`]). The format in
-//! effect is the set of features that all members can read. Every version, kind and flag stays
-//! readable forever.
+//! A batch of version 2 carries the cluster's time. Every version, kind and flag stays readable forever.
 //!
 //! Every limit that affects the outcome of a command is part of the command. So the outcome is the
 //! same on every node, regardless of the node's configuration.
@@ -115,7 +112,7 @@ pub struct Put<'a> {
     /// The key. Must not be empty.
     pub key: &'a [u8],
     /// The value, which may be empty. `None` keeps the current value, which requires an existing
-    /// key and format 4.
+    /// key.
     pub value: Option<&'a [u8]>,
     /// The lease to bind the key to.
     pub lease: LeaseBinding,
@@ -145,15 +142,14 @@ impl<'a> Put<'a> {
 pub enum LeaseBinding {
     /// No lease: the key stays until it is deleted.
     None,
-    /// The ID of an existing lease. Must not be zero. Requires format 4; earlier formats ignored
-    /// the ID.
+    /// The ID of an existing lease. Must not be zero.
     Lease(u64),
-    /// A new lease for this key alone. Requires format 4.
+    /// A new lease for this key alone.
     TimeToLive {
         /// Its time to live in milliseconds.
         ttl_ms: u64,
     },
-    /// Keeps the key's current lease. The key must exist. Requires format 4.
+    /// Keeps the key's current lease. The key must exist.
     Keep,
 }
 
@@ -191,7 +187,7 @@ pub enum Condition<'a> {
 }
 
 /// The session of a command, and the command's sequence number in it. A command that arrives twice
-/// is applied once. Requires format 4.
+/// is applied once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SessionCall {
     /// The session ID. Must not be zero.

@@ -133,7 +133,6 @@ fn every_command_in_a_session_can_be_decoded() {
         for command in examples() {
             let mut encoder = BatchEncoder::new();
             let encoded = EncodedCommand::of(&command, Some(call));
-            assert_eq!(encoded.format(), crate::format::FORMAT_WITH_TRANSACTIONS);
             encoder.append_encoded(&encoded);
             let payload = encoder.take();
             let items: Vec<_> = BatchDecoder::new(&payload).collect();
@@ -163,13 +162,12 @@ fn access_change() -> AccessChange {
 
 #[test]
 fn a_command_can_be_sent_by_a_user() {
-    use crate::format::FORMAT_WITH_ACCESS;
     let call = SessionCall { session: 1, sequence: 2, oldest: 1 };
     for session in [None, Some(call)] {
         for command in [examples(), vec![Command::ChangeAccess(access_change())]].concat() {
             let plain = EncodedCommand::of(&command, session);
             let encoded = plain.as_user("ann");
-            assert_eq!((encoded.format(), encoded.session()), (FORMAT_WITH_ACCESS, session));
+            assert_eq!(encoded.session(), session);
             assert_eq!(encoded.work_kind(), plain.work_kind());
             let mut encoder = BatchEncoder::new();
             encoder.append_encoded(&encoded);
@@ -216,19 +214,6 @@ fn damaged_rows_of_users_and_roles_are_refused() {
     encoder.push(&Command::ChangeAccess(AccessChange { seen: 0, is_on: false, rows }));
     let payload = encoder.take();
     assert_eq!(BatchDecoder::new(&payload).next(), Some(Err(InvalidCommand::Name.into())));
-}
-
-#[test]
-fn commands_of_format_4_need_format_4() {
-    use crate::format::{FORMAT_WITH_TRANSACTIONS, STATE_FORMAT_OLDEST};
-    for command in new_examples() {
-        assert_eq!(command.format(), FORMAT_WITH_TRANSACTIONS, "{command:?}");
-    }
-    for command in old_examples() {
-        let has_lease = matches!(&command, Command::Put(put) if put.lease != LeaseBinding::None);
-        let expected = if has_lease { FORMAT_WITH_TRANSACTIONS } else { STATE_FORMAT_OLDEST };
-        assert_eq!(command.format(), expected, "{command:?}");
-    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The command of format 7 that deletes a user together with the user's credentials.
+//! The command that deletes a user together with the user's credentials.
 //!
 //! It is a change of users and roles that is followed by [`EndedCredentials`]. Both parts are applied
 //! or neither, so a new user with the same name cannot inherit a certificate or a token.

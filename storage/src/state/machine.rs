@@ -40,7 +40,7 @@ use super::tables::thresholds::Thresholds;
 use super::tables::times::Times;
 use super::tables::usage::Usage;
 use super::work::Work;
-use crate::format::{STATE_FORMAT, STATE_FORMAT_OLDEST};
+use crate::format::STATE_FORMAT_OLDEST;
 use crate::payload::StoredSettings;
 use crate::state::tables::meta::ClusterMeta;
 use bytes::Bytes;
@@ -110,7 +110,7 @@ impl<E: Engine> StateMachine<E> {
                     cluster_meta,
                     in_memory,
                     audit: Audit::default(),
-                    format_max: STATE_FORMAT,
+                    format_max: E::FORMAT_MAX,
                     bounds: RunBounds::default(),
                     thresholds: Thresholds::default(),
                     rewritten_bytes: 0,
@@ -156,10 +156,16 @@ impl<E: Engine> StateMachine<E> {
         &self.membership
     }
 
-    /// The format in effect: see [`STATE_FORMAT`].
+    /// The format in effect: see `format.rs`.
     #[must_use]
     pub fn format(&self) -> u32 {
         self.cluster_meta.format
+    }
+
+    /// Whether the state belongs to a new cluster: no command has raised its format or written a key.
+    #[must_use]
+    pub fn is_new(&self) -> bool {
+        self.cluster_meta.format == STATE_FORMAT_OLDEST && self.progress.revision == Progress::EMPTY.revision
     }
 
     /// The cluster's time in milliseconds since 1970: the greatest time in any applied batch. Zero
@@ -395,8 +401,8 @@ impl<E: Engine> StateMachine<E> {
             };
         };
         let format = meta::decode_format(&format)?;
-        if !(STATE_FORMAT_OLDEST..=STATE_FORMAT).contains(&format) {
-            return Err(StateError::UnknownFormat { found: format, known: STATE_FORMAT });
+        if !(STATE_FORMAT_OLDEST..=E::FORMAT_MAX).contains(&format) {
+            return Err(StateError::UnknownFormat { found: format, known: E::FORMAT_MAX });
         }
         let time_ms = engine.load(Table::Meta, meta::TIME)?.map_or(Ok(0), |row| meta::decode_time(&row))?;
         let compacted = meta::decode_u64(meta::COMPACTED, &row(&engine, meta::COMPACTED)?)?;
@@ -434,7 +440,7 @@ impl<E: Engine> StateMachine<E> {
             progress,
             cluster_meta,
             in_memory,
-            format_max: STATE_FORMAT,
+            format_max: E::FORMAT_MAX,
             bounds: RunBounds::default(),
             thresholds: Thresholds::default(),
             rewritten_bytes: 0,

@@ -21,7 +21,7 @@ def package():
         spare.power_off()
 
         cluster.run(DEPLOY.block("raftkv init"))
-        # The old format stands in for an old version. `make test-upgrade` uses a real one.
+        # Both packages have the same format. `make test-upgrade` uses a real release.
         path = Path("out/n3/raftkv.toml")
         path.write_text(add_settings(path.read_text(), UPGRADES.block("format_max", "toml")))
         install_nodes(cluster)
@@ -111,7 +111,7 @@ def reload(node):
 def upgrade(cluster, nodes):
     _, build, _ = UPGRADES.steps("changelog", 3)
     assert code(build, "make") == "make deb"
-    old_format = int(re.search(r"format_max = (\d+)", UPGRADES.text)[1])
+    held_format = int(re.search(r"format_max = (\d+)", UPGRADES.text)[1])
     packages = Path("dist").resolve()
     Path("dist").unlink()
     Path("dist").symlink_to(packages / "next")
@@ -119,7 +119,7 @@ def upgrade(cluster, nodes):
     cluster.run(UPGRADES.block("/readyz"))
     for node, (old_version, pid) in zip(nodes, before):
         assert version(node) != old_version and unit(node, "MainPID") != pid
-        assert status_page(node)["format"] == old_format
+        assert status_page(node)["format"] == held_format
 
     node, pid = nodes[0], unit(nodes[0], "MainPID")
     shutil.copy(*packages.glob("*.deb"), node.path("/root"))
@@ -129,7 +129,6 @@ def upgrade(cluster, nodes):
 
     nodes[2].run(f"sed -i /^format_max/d {CONFIGURATION}")
     restart_nodes(cluster, nodes[2:])
-    eventually("a higher format", lambda: all(status_page(it)["format"] > old_format for it in nodes))
 
 
 def version(machine):

@@ -20,6 +20,9 @@ use replica::startup::recovery::Provisioned;
 use std::time::Duration;
 use storage::state::{ResponseLimits, Thresholds};
 
+/// The format of a future version. It has the rules of the newest format, and serves to rehearse upgrades.
+pub(crate) const NEXT_FORMAT: u32 = storage::format::STATE_FORMAT + 1;
+
 /// The cluster's name.
 pub(crate) const CLUSTER: &str = "simulated";
 /// A limit above that of native clients, which permits deletes without the overlay, as etcd's API does.
@@ -126,8 +129,7 @@ impl Settings {
         let faults = FaultPlan::draw(random, founders);
         let spares = if faults.is_on(FaultKind::MembershipChanges) { random.index(5) + 1 } else { 0 };
         let election_timeout = Duration::from_millis(*random.pick(&[300, 500, 1000]));
-        // A migration needs the newest format.
-        let migrates = !faults.is_on(FaultKind::Upgrades) && random.chance(200);
+        let migrates = random.chance(200);
         Settings {
             founders,
             spares,

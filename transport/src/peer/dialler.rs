@@ -155,8 +155,18 @@ pub(crate) async fn greet(
         |cause: prost::DecodeError| ConnectError::Protocol { address: address.to_owned(), reason: cause.to_string() };
     let appended = IntroductionReply::decode(reply.body.clone()).map_err(malformed)?;
     let reply = wire::HelloReply::decode(reply.body).map_err(malformed)?;
-    let ours = Compared { node: hello.node, digest: hello.settings_digest, settings: introduction.settings.as_ref() };
-    let theirs = Compared { node: peer.0, digest: reply.settings_digest, settings: appended.settings.as_ref() };
+    let ours = Compared {
+        node: hello.node,
+        digest: hello.settings_digest,
+        format_max: hello.format_max,
+        settings: introduction.settings.as_ref(),
+    };
+    let theirs = Compared {
+        node: peer.0,
+        digest: reply.settings_digest,
+        format_max: reply.format_max,
+        settings: appended.settings.as_ref(),
+    };
     compare_settings(&ours, &theirs).map_err(|reason| ConnectError::Refused {
         address: address.to_owned(),
         code: RefusalCode::SettingsDiffer,

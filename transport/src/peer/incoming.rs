@@ -143,8 +143,18 @@ async fn hello(
     if let Some((introductions, settings)) = shared.introductions.as_ref().zip(introduction.settings.as_ref()) {
         introductions.heard_settings(peer, settings);
     }
-    let ours = Compared { node: shared.id.0, digest: shared.settings_digest, settings: settings.as_ref() };
-    let theirs = Compared { node: peer.0, digest: hello.settings_digest, settings: introduction.settings.as_ref() };
+    let ours = Compared {
+        node: shared.id.0,
+        digest: shared.settings_digest,
+        format_max: shared.format_max,
+        settings: settings.as_ref(),
+    };
+    let theirs = Compared {
+        node: peer.0,
+        digest: hello.settings_digest,
+        format_max: hello.format_max,
+        settings: introduction.settings.as_ref(),
+    };
     compare_settings(&ours, &theirs).map_err(|reason| Refusal::new(RefusalCode::SettingsDiffer, reason))?;
     // A connection for a snapshot has no address and carries no messages.
     let verdict = match shared.introductions.as_ref().filter(|_| !hello.address.is_empty()) {

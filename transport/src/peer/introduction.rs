@@ -10,6 +10,9 @@ use protocol::proto::operations::Settings;
 use raft::NodeId;
 use std::io;
 
+/// The peer protocol assumes that every member supports this format of the log and the state.
+const FORMAT_MIN: u32 = 8;
+
 /// Decides whether to accept the peers that connect, and receives their verdicts on this node.
 pub trait Introductions: Send + Sync + 'static {
     /// Returns the incarnation ID of this node, if it has one.
@@ -34,13 +37,20 @@ pub trait Introductions: Send + Sync + 'static {
 pub(crate) struct Compared<'a> {
     pub(crate) node: u64,
     pub(crate) digest: u64,
-    /// An older version sends only the digest.
+    pub(crate) format_max: u32,
     pub(crate) settings: Option<&'a Settings>,
 }
 
 /// Checks that the settings of two nodes allow them to connect, and otherwise returns the reason.
 pub(crate) fn compare_settings(ours: &Compared<'_>, theirs: &Compared<'_>) -> Result<(), String> {
     const ADVICE: &str = "give every node the same settings, then restart the changed nodes";
+    if theirs.format_max < FORMAT_MIN {
+        return Err(format!(
+            "node {} does not support format {FORMAT_MIN}, which node {} needs: remove node.format_max from its \
+             configuration, upgrade it if it is older than version 0.3.0, and restart it",
+            theirs.node, ours.node
+        ));
+    }
     if ours.digest == theirs.digest {
         return Ok(());
     }

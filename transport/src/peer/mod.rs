@@ -161,7 +161,7 @@ pub enum Inbound {
     Format {
         /// The peer.
         peer: NodeId,
-        /// The newest format that the peer supports, or zero if it did not report a format.
+        /// The newest format that the peer supports.
         format_max: u32,
     },
     /// Messages *to* this peer can be sent: our own connection to it is open.

@@ -112,13 +112,8 @@ pub(super) fn too_few_work(working: usize, voters: usize) -> Problem {
 pub(super) fn refusal(all: &[Observation]) -> Option<Problem> {
     let (leader, status) = leader(all)?;
     if let Some(report) = &leader.report
-        && let Some(text) = report.restriction_cause.as_ref().or(report.restriction.as_ref())
+        && let Some((message, next)) = report.restriction_cause.as_ref().zip(report.restriction_advice.as_ref())
     {
-        // A released leader sends the cause and the advice in one text.
-        let (message, next) = match &report.restriction_advice {
-            Some(advice) => (text.as_str(), advice.as_str()),
-            None => text.split_once("; ").unwrap_or((text, "see the leader's log")),
-        };
         return Some(Problem::of_cluster(Kind::Restricted, Level::Failed, message, next));
     }
     if !status.full {

@@ -4,8 +4,6 @@
 //! therefore stored with a random secret after it. Otherwise anybody who has an old snapshot of etcd could
 //! create tokens without knowing a password.
 
-/// The members of a cluster with an older format may be unable to verify a bcrypt hash.
-pub const FORMAT_WITH_BCRYPT: u32 = 8;
 /// The highest cost of a bcrypt hash. etcd's default is 10, and each step doubles the time of a login.
 /// At this cost, one login occupies a node's turn for password hashes for about a second.
 pub const BCRYPT_COST_MAX: u32 = 14;

@@ -28,19 +28,14 @@ impl Published {
     }
 }
 
-/// The current state reader, its position, its settings and its format, shared between the apply thread and readers.
-pub struct SharedState<E: Engine = RocksEngine>(RwLock<(StateReader<E>, Published, Arc<StoredSettings>, u32)>);
+/// The current state reader, its position and its settings, shared between the apply thread and readers.
+pub struct SharedState<E: Engine = RocksEngine>(RwLock<(StateReader<E>, Published, Arc<StoredSettings>)>);
 
 impl<E: Engine> SharedState<E> {
     /// Shares `machine` with readers.
     #[must_use]
     pub fn of(machine: &StateMachine<E>) -> SharedState<E> {
-        SharedState(RwLock::new((
-            machine.reader(),
-            Published::of(machine),
-            machine.settings().clone(),
-            machine.format(),
-        )))
+        SharedState(RwLock::new((machine.reader(), Published::of(machine), machine.settings().clone())))
     }
 
     /// The current reader.
@@ -60,33 +55,21 @@ impl<E: Engine> SharedState<E> {
         read(&self.0.read().2)
     }
 
-    /// The format in effect.
-    pub(crate) fn format(&self) -> u32 {
-        self.0.read().3
-    }
-
     /// The current position.
     #[must_use]
     pub fn published(&self) -> Published {
         self.0.read().1
     }
 
-    /// Whether all members tell callers apart, and record the owners of leases.
-    #[must_use]
-    pub fn has_owners(&self) -> bool {
-        self.format() >= storage::format::FORMAT_WITH_OWNERS
-    }
-
     /// Publishes the position of `machine` after it has applied more entries.
     pub fn publish(&self, machine: &StateMachine<E>) {
-        let (_, published, settings, format) = &mut *self.0.write();
+        let (_, published, settings) = &mut *self.0.write();
         *published = Published::of(machine);
         settings.clone_from(machine.settings());
-        *format = machine.format();
     }
 
     /// Switches readers to `machine`, which has replaced the state.
     pub fn replace(&self, machine: &StateMachine<E>) {
-        *self.0.write() = (machine.reader(), Published::of(machine), machine.settings().clone(), machine.format());
+        *self.0.write() = (machine.reader(), Published::of(machine), machine.settings().clone());
     }
 }

@@ -96,7 +96,7 @@ async fn change_settings(host: &impl ServiceHost, edit: SettingsEdit) -> Result<
         Ok(index) => Ok(control_reply(&host.state().reader(), true, index.0)),
         Err(SettingsRefusal::Invalid(cause)) => Err(Refusal::new(ErrorCode::Invalid, cause)),
         Err(busy @ SettingsRefusal::Busy) => Err(Refusal::new(ErrorCode::Unavailable, busy.to_string())),
-        Err(SettingsRefusal::Write(refusal)) => Err(refused_or_unsupported(host, &refusal)),
+        Err(SettingsRefusal::Write(refusal)) => Err(refused(host, &refusal)),
     }
 }
 
@@ -110,16 +110,6 @@ pub(super) async fn write(host: &impl ServiceHost, command: EncodedCommand) -> R
         waiter: Box::new(|result| drop(sender.send(result))),
     }));
     result.await.unwrap_or(Err(WriteRefusal::Stopping))
-}
-
-fn refused_or_unsupported(host: &impl ServiceHost, refusal: &WriteRefusal) -> Refusal {
-    // A retry cannot succeed until an operator has upgraded that member.
-    if let WriteRefusal::FormatPending(pending) = refusal
-        && pending.holders.iter().any(|holder| holder.knows.is_some())
-    {
-        return Refusal::new(ErrorCode::Unsupported, pending.to_string());
-    }
-    refused(host, refusal)
 }
 
 pub(super) fn refused(host: &impl ServiceHost, refusal: &WriteRefusal) -> Refusal {

@@ -12,7 +12,6 @@ use protocol::proto::client::ErrorCode;
 use protocol::proto::operations::{ClockDoubt, LogEntry, LogPart, LogPlace, LogRequest, Times, TimesRequest};
 use raft::{Entry, LogIndex, LogPosition, LogRange, Term};
 use std::time::Duration;
-use storage::format::FORMAT_WITH_TIMES;
 use storage::state::{Doubt, Engine, ReadError, StateReader};
 use storage::wal::{LogError, LogReader};
 use xxhash_rust::xxh3::xxh3_64;
@@ -74,10 +73,6 @@ pub async fn log_part<H: ServiceHost + Runtime>(
     let host = service.host();
     let now_ms = host.wall_clock_ms();
     catch_up(service).await?;
-    if host.state().format() < FORMAT_WITH_TIMES {
-        let text = format!("a continuous backup needs format {FORMAT_WITH_TIMES}; upgrade all members, and try again");
-        return Err(Refusal::new(ErrorCode::Unavailable, text));
-    }
     // A backup process on this machine shares its clock, and would claim times that it lacks if that is fast.
     let (sender, lead_ms) = oneshot::channel();
     host.submit(Input::ClockLead(Box::new(|it| sender.send(it).unwrap_or(()))));
@@ -161,13 +156,12 @@ fn place_of(entry: &Entry) -> LogPlace {
     LogPlace { index: entry.index.0, term: entry.term.0, hash: Some(xxh3_64(&entry.payload)) }
 }
 
-/// Waits until the state has all acknowledged writes, and their times if the cluster records them.
+/// Waits until the state has all acknowledged writes, and their times.
 async fn catch_up<H: ServiceHost + Runtime>(service: &Service<H>) -> Result<(), Refusal> {
     service.readable(ReadLevel::Linearizable, None).await?;
     let (steps, pause) = SHORT_WAIT;
     for _ in 0..steps {
-        let is_recorded = service.host().state().format() >= FORMAT_WITH_TIMES;
-        if !is_recorded || !read_state(service, |reader| Ok(reader.timeline()?.awaits_clock())).await? {
+        if !read_state(service, |reader| Ok(reader.timeline()?.awaits_clock())).await? {
             return Ok(());
         }
         service.host().sleep(pause).await;

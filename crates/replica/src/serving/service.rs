@@ -30,7 +30,6 @@ use protocol::sharing::Source;
 use protocol::{Request, Response};
 use std::sync::Arc;
 use std::time::Duration;
-use storage::format::FORMAT_WITH_SHORTCUTS;
 use storage::payload::{Owner, SessionCall};
 use storage::state::{Access, Engine, Outcome, ReadError, Right, StateReader};
 use wire::ErrorCode;
@@ -227,8 +226,6 @@ impl<H: ServiceHost> Service<H> {
             Request::LeaseShow(request) => self.run_query(sender, Query::LeaseShow(request), answer),
             Request::LeaseList(request) => self.run_query(sender, Query::LeaseList(request), answer),
             Request::SessionOpen(request) => {
-                // In an older format, the leader does not compare the follower's limits on sessions with its own.
-                let input = if self.host.state().format() >= FORMAT_WITH_SHORTCUTS { input } else { Input::Write };
                 self.write(sender, self.owned(limits.session_open(request), &answer), answer, input);
             }
             Request::SessionClose(request) => self.write(sender, limits.session_close(request), answer, input),
@@ -294,7 +291,7 @@ impl<H: ServiceHost> Service<H> {
 
     /// Makes the caller the owner of the lease or the session that a write creates.
     fn owned(&self, write: Result<Write, Refused>, answer: &impl Answer) -> Result<Write, Refused> {
-        let Some(source) = answer.source().filter(|_| self.host.state().has_owners()) else {
+        let Some(source) = answer.source() else {
             return write;
         };
         let owner = Owner::new(source.name().cloned().unwrap_or_default(), source.address());

@@ -5,7 +5,7 @@ use super::control::{refused, write};
 use super::refusal::Refusal;
 use super::requests::restricted;
 use super::service::{Service, ServiceHost, read_failed};
-use crate::consensus::driver::{Input, WriteOutcome, WriteRefusal};
+use crate::consensus::driver::{Input, WriteOutcome};
 use futures_channel::oneshot;
 use protocol::proto::client::{self as wire, ErrorCode};
 use protocol::proto::control::{Quota, QuotaKind};
@@ -40,7 +40,6 @@ pub async fn hold(
             Err(read_failed(host, ReadError::Compacted { requested, compacted }).into())
         }
         Ok(_) => Ok(()),
-        Err(WriteRefusal::FormatPending(pending)) => Err(Refusal::new(ErrorCode::Unsupported, pending.to_string())),
         Err(refusal) => Err(refused(host, &refusal)),
     }
 }

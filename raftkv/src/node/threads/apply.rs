@@ -138,7 +138,7 @@ impl StateWriter {
         self.note_peers()?;
         let facts = StateFacts::of(self.state.machine());
         if facts.format != format {
-            tracing::info!(format = facts.format, "the format was raised because every member supports the new format");
+            tracing::info!(format = facts.format, "the format was raised");
         }
         self.driver.push(Input::Applied { index, flushed, facts, settings: self.state.machine().settings().clone() });
         Ok(())

@@ -104,19 +104,12 @@ impl Forwarder for OneCall<'_> {
     }
 
     async fn send(&self, leader: &LeaderLink, request: &Request, is_repeatable: bool) -> Result<Response, CallError> {
-        // Members that run an older version do not support users, but access control is then
-        // disabled.
         let is_guarded = self.executor.node.shared.is_guarded() || matches!(request, Request::AccessChange(_));
         let user = match self.ticket.requester() {
             Requester::User(user) => is_guarded.then_some(user),
             Requester::Unnamed | Requester::Node => None,
         };
-        let caller = self
-            .ticket
-            .caller()
-            .source
-            .as_deref()
-            .filter(|_| request.is_write() && self.executor.node.shared.has_owners());
+        let caller = self.ticket.caller().source.as_deref().filter(|_| request.is_write());
         let overdue = self.overdue(time_to_apply(request));
         let call = leader.connection.call_on_behalf(user, caller, request, overdue);
         let replaced = async {

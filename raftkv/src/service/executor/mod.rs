@@ -165,8 +165,7 @@ impl Executor {
         ))
         .await
         {
-            // Older versions accept requests only on their client port. So does every version
-            // if the sender is a removed node.
+            // A member accepts the requests of a removed node only on its client port.
             Err(ConnectError::Refused { .. }) => {
                 Box::pin(ClientConnection::connect(&member.client_address, &self.credentials, remaining())).await
             }

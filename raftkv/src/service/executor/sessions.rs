@@ -16,7 +16,7 @@ use std::collections::HashMap;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use std::time::Duration;
-use storage::format::FORMAT_WITH_TRANSACTIONS;
+use storage::format::STATE_FORMAT_SERVED;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use wire::ErrorCode;
@@ -126,8 +126,9 @@ impl OneCall<'_> {
 
     /// Opens the session, unless another write has done so. Returns whether it is open.
     async fn open(&self, session: &UserSession, leader: &LeaderLink) -> ControlFlow<(), bool> {
+        // A leader of version 0.3.0 opens no session until all members of a new cluster have started.
         let status = self.executor.node.reporter.ask_driver().await;
-        if status.is_none_or(|status| status.format < FORMAT_WITH_TRANSACTIONS) {
+        if status.is_none_or(|status| status.format < STATE_FORMAT_SERVED) {
             return Continue(false);
         }
         let mut refused_at = session.opening.lock().await;

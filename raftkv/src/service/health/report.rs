@@ -6,7 +6,7 @@ use crate::service::sharing::usage::LimitUse;
 use protocol::proto::operations::{HistoryLimit, HistoryReach, Peer, Report};
 use raft::{LogIndex, NodeId, PeerProgress, Replication, Role, Term};
 use replica::consensus::driver::{DriverStatus, Readiness};
-use replica::serving::requests::{explain, restricted};
+use replica::serving::requests::explain;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 use storage::payload::CompactionCause;
@@ -104,7 +104,6 @@ impl Health {
             is_receiving_snapshot: vitals.is_receiving_snapshot(),
             forwarding_error: self.forwarding_error.lock().clone(),
             leader_link_error: self.leader_link_error.lock().clone(),
-            restriction: restriction.map(|restriction| restricted(restriction).message),
             restriction_cause: restriction.map(|restriction| explain(restriction).0.to_owned()),
             restriction_advice: restriction.map(|restriction| explain(restriction).1.to_owned()),
             holds_leases: node.shared.reader().restrictions().holds_leases(),

@@ -94,15 +94,6 @@ async fn there_is_a_way_out_of_a_timeout_that_prevents_elections() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn settings_wait_for_the_newest_format() {
-    let mut cluster = Cluster::provision(1);
-    cluster.nodes[0].set("node", "format_max", 6);
-    cluster.start_all().await;
-    cluster.says("raftkv-cli settings set quota_mib 1GiB", 2, "needs format 7");
-    assert_eq!(cluster.run("settings get quota_mib").trim(), "none");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn changes_need_the_role_root_and_are_logged() {
     let cluster = Cluster::start(1).await;
     cluster.sh("raftkv-cli user add app; raftkv-cli user certificate app --ca-dir out/ca --out app");

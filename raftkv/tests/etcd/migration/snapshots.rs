@@ -196,8 +196,6 @@ async fn only_an_administrator_who_owns_the_migration_can_store_a_hash() {
         request::Kind::CopyPassword(CopiedPassword { owner, user: "ann".to_owned(), hash: Some(hash.to_owned()) })
     };
     let stored = stored_form(&hash("hers"), 1).unwrap();
-    let has_format = async || cluster.nodes[0].status().await.filter(|status| status.format >= 8);
-    eventually("format 8", has_format).await;
     assert!(!admin.control(copy(1, &stored)).await.unwrap().succeeded, "there is no migration");
     assert!(admin.control(request::Kind::Claim(Claim { source: 1, owner: 1 })).await.unwrap().succeeded);
     assert!(!admin.control(copy(2, &stored)).await.unwrap().succeeded, "the migration has another owner");

@@ -23,7 +23,7 @@
 //! Three values are neither data nor membership: the format in effect, the cluster's time, and the
 //! oldest readable revision. They are carried in [`ClusterMeta`] and written when they change. For
 //! a command, *now* is the cluster's time: the greatest time in any batch so far. A batch without a
-//! time does not advance the cluster's time; in format 4, no leader proposes such a batch.
+//! time does not advance the cluster's time.
 //!
 //! A membership entry replaces the whole row `membership`, because such an entry contains the
 //! complete membership, not just the change.
@@ -74,6 +74,7 @@ use super::tables::thresholds::Thresholds;
 use super::tables::times::{Mark, Times};
 use super::tables::usage::Usage;
 use super::work::{self, Work, rows_of};
+use crate::format::Rules;
 use crate::payload::{BatchItem, Command, CompactionCause, InvalidCommand, Owner, StoredSettings, WorkKind};
 use change::{Change, Stop};
 use decoded::DecodedEntry;
@@ -452,7 +453,7 @@ impl<'a, E: Engine> Run<'a, E> {
         // again.
         if to == self.cluster_meta.format + 1 {
             self.cluster_meta.format = to;
-            self.writer.format = to;
+            self.writer.rules = Rules::of(to);
             self.writer.meta(meta::FORMAT, &to.to_be_bytes());
         }
         Outcome::FormatRaised { format: self.cluster_meta.format }

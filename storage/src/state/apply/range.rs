@@ -18,7 +18,6 @@ use super::super::range::{Offer, Offered, Pair, RangeSelection};
 use super::Run;
 use super::change::Stop;
 use super::overlay::{self, RangeSize, bounds};
-use crate::format::FORMAT_WITH_HOLDS;
 use crate::payload::{KeyRange, RangeLimits, RangeRead, SortBy};
 use crate::state::read::walk::At;
 use std::ops::ControlFlow;
@@ -51,9 +50,8 @@ impl<E: Engine> Run<'_, E> {
             if requested > current {
                 return Err(Outcome::RevisionFuture { requested, current }.into());
             }
-            // An older member would not know of the fork, and would apply the transaction.
             let fork =
-                self.restrictions.past.abandoning(requested).filter(|_| self.cluster_meta.format >= FORMAT_WITH_HOLDS);
+                self.restrictions.past.abandoning(requested).filter(|_| self.writer.rules.refuses_abandoned_revisions);
             let compacted = fork.map_or(compacted, |fork| fork.resumed.max(compacted));
             if requested < compacted {
                 return Err(Outcome::RevisionCompacted { requested, compacted }.into());

@@ -20,7 +20,7 @@ use super::super::engine::{Batch, Engine, EngineError, SHARED_BYTES_MIN, Table};
 use super::super::error::StateError;
 use super::change::Change;
 use super::overlay::{Slot, SlotValue};
-use crate::format::FORMAT_WITH_HISTORY_REFERENCES;
+use crate::format::Rules;
 use crate::state::range::Pair;
 use crate::state::read::changes;
 use crate::state::read::handover::RecordedRun;
@@ -47,8 +47,8 @@ pub(super) struct Writer<'a, E: Engine> {
     pub(super) key_events: Vec<KeyEvent>,
     /// The changes of the run, if watches want them and they are not too large.
     pub(super) recorded: Option<RecordedRun>,
-    /// The format in effect.
-    pub(super) format: u32,
+    /// The rules of the format in effect.
+    pub(super) rules: Rules,
     hasher: Xxh3,
     /// The last record that was put, unless it is large.
     record: Vec<u8>,
@@ -68,7 +68,7 @@ impl<'a, E: Engine> Writer<'a, E> {
             superseded_bytes: 0,
             key_events: Vec::new(),
             recorded: None,
-            format,
+            rules: Rules::of(format),
             hasher: Xxh3::new(),
             record: Vec::new(),
             change: Vec::new(),
@@ -217,7 +217,7 @@ impl<'a, E: Engine> Writer<'a, E> {
         let mut row_key = Vec::new();
         layout::history_key(key, change.0, &mut row_key);
         hash_row(&mut self.hasher, Table::History as u8, &row_key, &record);
-        let may_be_separate = self.format >= FORMAT_WITH_HISTORY_REFERENCES;
+        let may_be_separate = self.rules.separates_superseded_values;
         let superseded = Superseded { row_key, record, mod_revision, change, may_be_separate };
         self.superseded_bytes += superseded.bytes() as u64;
         superseded

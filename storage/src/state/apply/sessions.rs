@@ -14,7 +14,6 @@ use super::super::error::{CorruptRow, StateError};
 use super::super::outcome::Outcome;
 use super::Run;
 use super::change::Stop;
-use crate::format::FORMAT_WITH_OWNERS;
 use crate::payload::{Command, Owner, SessionCall};
 use crate::state::tables::layout::LayoutError;
 use crate::state::tables::meta;
@@ -31,7 +30,7 @@ impl<'a, E: Engine> Run<'a, E> {
         owner: Option<&Owner>,
         command: &Command<'a>,
     ) -> Result<Outcome, StateError> {
-        let is_limited = self.cluster_meta.format >= FORMAT_WITH_OWNERS;
+        let is_limited = self.writer.rules.limits_responses;
         let limits = if is_limited { self.thresholds.responses } else { ResponseLimits::NONE };
         let called = self.sessions.call(call, self.user, self.cluster_meta.time_ms, limits);
         self.hash_session(call.session);

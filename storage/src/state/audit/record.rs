@@ -15,7 +15,7 @@ const KIND_ATTEST: u8 = 3;
 const KIND_ENDORSEMENT: u8 = 4;
 
 /// An entry that a leader proposes while auditing is enabled. It has no effect while auditing is
-/// disabled. Requires format 5.
+/// disabled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum AuditRecord<'a> {

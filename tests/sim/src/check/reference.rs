@@ -13,12 +13,12 @@ use crate::commands::{counter_of_command, counter_of_migration, counter_of_outco
 use crate::counters::Counters;
 use crate::environment::schedule::Time;
 use crate::model::Model;
-use crate::settings::{CLUSTER, LARGE_DELETE_KEYS_MAX};
+use crate::settings::{CLUSTER, LARGE_DELETE_KEYS_MAX, NEXT_FORMAT};
 use raft::{Entry, EntryKind, LogIndex, LogPosition, Membership, NodeId, Term};
 use replica::maintenance::promotion::promotion_key;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use storage::format::{FORMAT_WITH_ACCESS, FORMAT_WITH_OWNERS, FORMAT_WITH_TRANSACTIONS, STATE_FORMAT};
+use storage::format::STATE_FORMAT_SERVED;
 use storage::payload::{BatchDecoder, Command};
 use storage::state::{Access, AuditSettings, Bootstrap, MemoryEngine, Outcome, StateMachine, StateReader, Thresholds};
 use xxhash_rust::xxh3::xxh3_64;
@@ -46,12 +46,8 @@ pub(crate) struct Reference {
     thresholds: Thresholds,
     /// The nodes that have been voters.
     voters_ever: BTreeSet<NodeId>,
-    /// The term in which the cluster was upgraded to format 4.
-    raised_in: Option<Term>,
-    /// When the first entry of a later term was applied, and the cluster time at that moment.
+    /// When the first entry with a time was applied, and the cluster time at that moment.
     time_origin: Option<(Time, u64)>,
-    /// The latest term in which an older format was in effect.
-    old_format_term: Term,
 }
 
 /// How far the cluster time may be ahead: a batch is created before it is applied, and each forward
@@ -63,6 +59,7 @@ impl Reference {
         let bootstrap = Bootstrap { cluster: cluster.to_owned(), membership };
         let mut machine = StateMachine::open(MemoryEngine::new(), &bootstrap).expect("a new state can be set up");
         machine.set_thresholds(thresholds);
+        machine.hold_format(NEXT_FORMAT).expect("a new state has the oldest format");
         Reference {
             known: Vec::new(),
             machine,
@@ -72,9 +69,7 @@ impl Reference {
             times: TrueTimes::default(),
             thresholds,
             voters_ever: BTreeSet::new(),
-            raised_in: None,
             time_origin: None,
-            old_format_term: Term::ZERO,
         }
     }
 
@@ -121,7 +116,7 @@ impl Reference {
             self.check_usage(entry);
             self.renewals.applied(entry);
             self.times.applied(now, entry, self.machine.revision());
-            self.check_time(now, entry.term);
+            self.check_time(now);
             self.check_deleted_users(&access, entry);
             let state_hash = self.machine.state_hash();
             self.known.push(Known { term: entry.term, payload, state_hash, committed_by: term });
@@ -131,20 +126,20 @@ impl Reference {
         }
     }
 
-    /// Every member must be able to read an entry, so the entry may use only the format in effect.
+    /// The first entry with any content raises the format far enough to serve, and sets the cluster time.
     fn check_format(&self, entry: &Entry) {
-        let format = self.model.format();
-        let items = BatchDecoder::new(&entry.payload).flatten().filter(|_| entry.kind == EntryKind::Command);
-        for item in items {
-            let of_sender = if item.user.is_some() { FORMAT_WITH_ACCESS } else { 0 };
-            let of_owner = if item.owner.is_some() { FORMAT_WITH_OWNERS } else { 0 };
-            let needed = item.command.format().max(of_sender).max(of_owner);
-            assert!(
-                needed <= format,
-                "entry {} needs format {needed}, but {format} is in effect: {item:?}",
-                entry.index
-            );
+        if entry.kind == EntryKind::Noop || self.model.format() >= STATE_FORMAT_SERVED {
+            return;
         }
+        let batch = || BatchDecoder::new(&entry.payload);
+        let commands: Vec<_> = batch().flatten().map(|item| item.command).collect();
+        assert!(
+            commands.iter().all(|command| matches!(command, Command::RaiseFormat { .. }))
+                && commands.contains(&Command::RaiseFormat { to: STATE_FORMAT_SERVED })
+                && batch().time_ms().is_some(),
+            "entry {} precedes the raise of the format: {commands:?}",
+            entry.index
+        );
     }
 
     /// Counts the paths that an entry's commands have taken, and checks the completed promotions.
@@ -234,15 +229,8 @@ impl Reference {
         });
     }
 
-    /// A user never disappears without the revocation of its certificates. The check starts
-    /// with the first leader that has never proposed a command under an older format.
-    fn check_deleted_users(&mut self, before: &Access, entry: &Entry) {
-        if self.machine.format() < STATE_FORMAT {
-            self.old_format_term = entry.term;
-        }
-        if entry.term <= self.old_format_term {
-            return;
-        }
+    /// A user never disappears without the revocation of its certificates.
+    fn check_deleted_users(&self, before: &Access, entry: &Entry) {
         let deleted = before.users().filter(|(name, _)| self.machine.access().user(name).is_none());
         let revocations = &self.model.restrictions.revocations;
         for (name, _) in deleted.filter(|_| before.is_on()) {
@@ -255,16 +243,11 @@ impl Reference {
         }
     }
 
-    /// From format 4 on, the cluster time never runs faster than real time, whatever wall clocks
-    /// show, so leases and sessions live as long as promised. The leader that raised the format may
-    /// have created batches under the old format, so the check starts with the next term.
-    fn check_time(&mut self, now: Time, term: Term) {
+    /// The cluster time never runs faster than real time, whatever wall clocks show, so leases and
+    /// sessions live as long as promised.
+    fn check_time(&mut self, now: Time) {
         let time_ms = self.machine.time_ms();
-        if self.machine.format() < FORMAT_WITH_TRANSACTIONS {
-            return;
-        }
-        let raised_in = *self.raised_in.get_or_insert(term);
-        if term == raised_in || time_ms == 0 {
+        if time_ms == 0 {
             return;
         }
         let (origin, origin_ms) = *self.time_origin.get_or_insert((now, time_ms));

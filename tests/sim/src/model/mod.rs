@@ -30,7 +30,7 @@ use restrictions::Restrictions;
 use sessions::Sessions;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use storage::format::{FORMAT_WITH_OWNERS, STATE_FORMAT_OLDEST};
+use storage::format::STATE_FORMAT_OLDEST;
 use storage::payload::{
     BatchDecoder, BatchItem, Command, CompactionCause, Condition, EndedCredentials, HistoryCommand, KeyRange,
     LeaseBinding, Owner, Put, RangeLimits, StoredSettings,
@@ -198,7 +198,7 @@ impl Model {
             return (Outcome::UserMissing, false);
         }
         let Some(call) = item.session else { return (self.command(user, item.owner.as_deref(), &item.command), false) };
-        let limits = (self.format >= FORMAT_WITH_OWNERS).then_some(self.thresholds.responses);
+        let limits = (self.format >= 7).then_some(self.thresholds.responses);
         match self.sessions.begin(call, user, self.time_ms, limits) {
             Ok(()) => {}
             Err(known) => return (known.outcome, known.is_answer),

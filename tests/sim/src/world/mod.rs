@@ -48,6 +48,8 @@ pub(crate) mod checks;
 pub(crate) mod disruptions;
 mod gate;
 pub(crate) mod maintenance;
+#[cfg(test)]
+mod new_cluster;
 pub(crate) mod node;
 mod pods;
 #[cfg(test)]
@@ -387,7 +389,7 @@ impl World {
         let now = self.schedule.now();
         let settings = format!("{:?}", self.settings);
         self.trace.line(now, format_args!("{settings}"));
-        self.install_old_version();
+        self.install_versions();
         self.nodes[0].wall_offset_ms = self.settings.wall_clock_error_ms;
         for node in 0..self.nodes.len() {
             if self.settings.faults.is_on(FaultKind::ClockDrift) {

@@ -23,6 +23,7 @@ use std::time::Duration;
 use storage::format::STATE_FORMAT;
 
 const DELAY: Duration = Duration::from_millis(50);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(2);
 const SYNC: Duration = Duration::from_millis(12);
 /// The cluster's own writes can get in the way of an operation, so the median of this many counts.
 const SAMPLES: usize = 5;
@@ -47,16 +48,19 @@ impl Answer for Pending {
     }
 }
 
-/// Returns a cluster in the newest format, its leader and a follower.
-fn healthy(founders: usize) -> (World, usize, usize) {
+/// Returns a cluster without faults or clients, which has not begun yet.
+pub(super) fn quiet(founders: usize) -> World {
     let mut random = Random::new(1);
-    let election_timeout = Duration::from_secs(2);
     let settings = Settings {
         founders,
         spares: 0,
         clients: 0,
         watchers: 0,
-        raft: raft::Config { election_timeout, heartbeat_interval: DELAY, ..raft::Config::new(NodeId(1)) },
+        raft: raft::Config {
+            election_timeout: ELECTION_TIMEOUT,
+            heartbeat_interval: DELAY,
+            ..raft::Config::new(NodeId(1))
+        },
         space: SpaceLimits::default(),
         administers: false,
         migrates: false,
@@ -77,17 +81,22 @@ fn healthy(founders: usize) -> (World, usize, usize) {
         faults: FaultPlan::default(),
         ..Settings::draw(&mut random)
     };
-    let mut world = World::new(settings, random, None);
+    World::new(settings, random, None)
+}
+
+/// Returns a running cluster, its leader and a follower.
+fn healthy(founders: usize) -> (World, usize, usize) {
+    let mut world = quiet(founders);
     world.begin();
     world.run_until(|world| world.checks.model().format == STATE_FORMAT && world.agrees());
-    world.pass(election_timeout);
+    world.pass(ELECTION_TIMEOUT);
     let leads = |node: &usize| world.nodes[*node].process.as_ref().is_some_and(|it| it.role == Role::Leader);
     let leader = (0..founders).find(leads).expect("the format was raised");
     (world, leader, (leader + 1) % founders)
 }
 
 impl World {
-    fn run_until(&mut self, is_done: impl Fn(&World) -> bool) {
+    pub(super) fn run_until(&mut self, is_done: impl Fn(&World) -> bool) {
         let deadline = self.schedule.now() + Duration::from_secs(60);
         while !is_done(self) {
             assert!(self.schedule.now() < deadline, "nothing happens:\n{}", self.describe());
@@ -96,7 +105,7 @@ impl World {
         }
     }
 
-    fn pass(&mut self, time: Duration) {
+    pub(super) fn pass(&mut self, time: Duration) {
         let end = self.schedule.now() + time;
         // This event has no effect, but keeps the time from passing the end.
         self.schedule.at(end, Event::FaultEnd(FaultEnd::Links(Vec::new())));
@@ -114,7 +123,7 @@ impl World {
         pending
     }
 
-    fn call(&mut self, node: usize, api: Api, request: Request) -> Response {
+    pub(super) fn call(&mut self, node: usize, api: Api, request: Request) -> Response {
         let Pending(response) = self.submit(node, api, request);
         self.run_until(|_| response.lock().is_some());
         let response = response.lock().take().expect("it has just arrived");

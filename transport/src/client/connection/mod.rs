@@ -208,7 +208,7 @@ impl ClientConnection {
     }
 
     /// Like [`call_until`](ClientConnection::call_until), and names the user and the connection of the client
-    /// if they are given. With a connection but without a user, the request needs format 7.
+    /// if they are given.
     ///
     /// # Errors
     /// The same as for `call_within`.

@@ -21,7 +21,6 @@
 use super::{Driver, DriverSizes, Host, StateFacts};
 use raft::{Instant, LogPosition, Role, Term};
 use std::time::Duration;
-use storage::format::FORMAT_WITH_TRANSACTIONS;
 use storage::payload::Command;
 
 /// How far the state's time may fall behind the leader's while a lease or session exists. A lease
@@ -56,7 +55,7 @@ fn due_ms(facts: &StateFacts) -> Option<u64> {
 impl<H: Host> Driver<H> {
     /// When the next command is due, by the monotonic clock.
     pub(super) fn next_expiry(&self) -> Option<Instant> {
-        if self.formats.in_effect < FORMAT_WITH_TRANSACTIONS || self.is_expiry_in_flight() {
+        if self.is_expiry_in_flight() {
             return None;
         }
         let due = self.clock.instant_of(due_ms(&self.facts)?)?;

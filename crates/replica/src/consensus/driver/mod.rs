@@ -33,8 +33,7 @@ mod time;
 mod timestamp_echoes;
 mod writes;
 
-pub use audit::{AuditEdit, AuditRefusal, AuditWaiter, RecordWaiter};
-pub use format::{FormatHolder, FormatPending};
+pub use audit::{AuditEdit, RecordWaiter};
 pub use interface::config::{DriverConfig, DriverSizes, RestoredDisk};
 pub use interface::facts::StateFacts;
 pub use interface::host::Host;
@@ -140,7 +139,7 @@ impl<H: Host> Driver<H> {
     pub fn new(node: Node, host: H, config: DriverConfig, restored: RestoredDisk, now: Instant) -> Driver<H> {
         let timestamp_echoes = TimestampEchoes::new(config.first_timestamp);
         let RestoredDisk { applied, log_bytes, facts } = restored;
-        let formats = Formats::new(config.format_max, facts.format);
+        let formats = Formats::new(config.format_max);
         let space = Space::new(config.space);
         let outgoing = Outgoing::new(config.first_timestamp);
         let log_space = LogSpace::new(log_bytes, &config);
@@ -291,7 +290,7 @@ impl<H: Host> Driver<H> {
     /// Starts the collected writes and reads, and everything that is due.
     pub fn flush(&mut self, now: Instant) {
         self.clock.advance(now);
-        self.allow_shortcuts();
+        self.node.use_shortcuts(self.sizes.takes_shortcuts);
         self.follow_wall_clock(now);
         self.forward_collected(now);
         self.admit_queued(now);

@@ -19,7 +19,7 @@ pub use receipts::{attest, receipt};
 pub use signing::{cosign, endorse, is_sealed, public_key, unsealed};
 
 use super::Maintainer;
-use crate::consensus::driver::{AuditEdit, AuditRefusal, ChangeRefusal, Input};
+use crate::consensus::driver::{AuditEdit, ChangeRefusal, Input};
 use crate::serving::refusal::Refusal;
 use crate::serving::requests::change_refused;
 use crate::serving::runtime::{Runtime, timeout};
@@ -115,11 +115,8 @@ async fn change_settings(auditor: &impl Auditor, edit: AuditEdit) -> Result<(), 
     // The caller may have stopped waiting.
     let waiter = Box::new(move |outcome| drop(answer.send(outcome)));
     auditor.host().submit(Input::ChangeAudit { edit: Box::new(edit), waiter });
-    let report = changed.await.unwrap_or(Err(AuditRefusal::Change(ChangeRefusal::Stopping)));
-    let report = report.map_err(|refusal| match refusal {
-        AuditRefusal::FormatPending(pending) => unavailable(pending.to_string()),
-        AuditRefusal::Change(refusal) => change_refused(&refusal, auditor.host().members()).into(),
-    })?;
+    let report = changed.await.unwrap_or(Err(ChangeRefusal::Stopping));
+    let report = report.map_err(|refusal| change_refused(&refusal, auditor.host().members()))?;
     // Released clients retry only with this code, and newer clients recognize the text.
     let unknown = |late| unavailable(format!("the outcome is unknown: {late}"));
     wait_until_applied(auditor, report.index.unwrap_or_default()).await.map_err(unknown)

@@ -6,7 +6,7 @@ use crate::serving::control::{refused, write};
 use crate::serving::refusal::Refusal;
 use crate::serving::requests::control_reply;
 use crate::serving::service::ServiceHost;
-use protocol::migration::passwords::{BCRYPT_COST_MAX, FORMAT_WITH_BCRYPT, bcrypt_of};
+use protocol::migration::passwords::{BCRYPT_COST_MAX, bcrypt_of};
 use protocol::proto::client::ErrorCode;
 use protocol::proto::control as wire;
 use storage::payload::{AccessChange, AccessRow, Command, EncodedCommand, User};
@@ -25,7 +25,7 @@ pub async fn copy_password(
     loop {
         let reader = host.state().reader();
         sender.check(&reader, Access::may_govern)?;
-        check(request, host.state().format())?;
+        check(request)?;
         let access = reader.access();
         let is_owner = reader.restrictions().migration.as_ref().is_some_and(|it| it.owner == request.owner);
         let Some(user) = access.user(&request.user).filter(|_| is_owner && reader.is_migrating()) else {
@@ -42,11 +42,7 @@ pub async fn copy_password(
     }
 }
 
-fn check(request: &wire::CopiedPassword, format: u32) -> Result<(), Refusal> {
-    if format < FORMAT_WITH_BCRYPT {
-        let cause = format!("etcd's password hashes need format {FORMAT_WITH_BCRYPT}, which not every member supports");
-        return Err(Refusal::new(ErrorCode::Unsupported, cause));
-    }
+fn check(request: &wire::CopiedPassword) -> Result<(), Refusal> {
     if request.hash.as_deref().is_some_and(|hash| bcrypt_of(hash).is_none()) {
         let cause =
             format!("the hash of a copied password must be a bcrypt hash with a cost of at most {BCRYPT_COST_MAX}");

@@ -2,13 +2,11 @@
 //! (`docs/decisions/0024-revocation.md`).
 
 use crate::consensus::driver::{WriteOutcome, WriteRefusal};
-use crate::serving::access::Permissions;
 use bytes::Bytes;
 use pki::invitation::{self, InvitationRow};
 use pki::revocation::OF_DELETED_USER;
 use pki::token::{self, TokenRow};
-use protocol::kv::successor;
-use storage::payload::{Command, EncodedCommand, EndedCredentials, KeyRange, RangeLimits};
+use storage::payload::EndedCredentials;
 use storage::state::{Engine, Outcome, ReadError, ScanOptions, StateReader};
 
 /// The certificates and tokens of one user.
@@ -42,19 +40,6 @@ impl Credentials {
             revocation: self.revocation.as_ref().map(|(subject, time)| (subject.as_bytes(), *time)),
             token_keys: self.token_keys.iter().map(|key| &key[..]).collect(),
         }
-    }
-
-    /// Returns commands of formats before 7 that end the same credentials.
-    pub(super) fn separate_commands(&self, sender: &Permissions) -> Vec<EncodedCommand> {
-        let EndedCredentials { revocation, token_keys } = self.ended();
-        let delete = |key: &[u8]| {
-            let end = successor(key);
-            let range = KeyRange { start: key, end: Some(&end) };
-            let limits = RangeLimits { keys_max: 1, bytes_max: u64::MAX };
-            sender.sign(EncodedCommand::of(&Command::DeleteRange { range, limits, previous: false }, None))
-        };
-        let revoke = |(subject, time)| EncodedCommand::of(&Command::RevokeCertificates { subject, time }, None);
-        token_keys.into_iter().map(delete).chain(revocation.map(revoke)).collect()
     }
 
     /// Logs a deletion whose revocation the state had no capacity for.

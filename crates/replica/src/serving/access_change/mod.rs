@@ -96,7 +96,8 @@ impl<H: ServiceHost, A: Answer> AccessRequest<H, A> {
 
     fn propose(self, change: AccessChange) {
         let Some(Change::DeleteUser(user)) = &self.request.change else {
-            return self.propose_after(Vec::new(), change);
+            let command = self.sender.sign(EncodedCommand::of(&Command::ChangeAccess(change), self.session));
+            return self.submit(command, Self::finish);
         };
         // Without this exception, enabling access control would lock out the administrator.
         let keeps_certificates = !change.is_on && self.sender.user() == Some(user);
@@ -105,37 +106,11 @@ impl<H: ServiceHost, A: Answer> AccessRequest<H, A> {
             Ok(credentials) => credentials,
             Err(cause) => return self.answer.refuse(read_failed(&*self.host, cause)),
         };
-        let command = Command::DeleteUser { change: change.clone(), credentials: Box::new(credentials.ended()) };
+        let command = Command::DeleteUser { change, credentials: Box::new(credentials.ended()) };
         let command = self.sender.sign(EncodedCommand::of(&command, self.session));
-        self.submit(command, move |request, result| match result {
-            // An older format needs several commands. The user is deleted last, so that no failure
-            // leaves a credential behind.
-            Err(WriteRefusal::FormatPending(_)) => {
-                let commands = credentials.separate_commands(&request.sender);
-                request.propose_after(commands, change);
-            }
-            Ok(_) | Err(_) => {
-                credentials.warn_unless_revoked(&result, &request.host.state().reader());
-                request.finish(result);
-            }
-        });
-    }
-
-    /// Applies these commands one by one, and then the change.
-    fn propose_after(self, mut commands: Vec<EncodedCommand>, change: AccessChange) {
-        let Some(command) = commands.pop() else {
-            let command = self.sender.sign(EncodedCommand::of(&Command::ChangeAccess(change), self.session));
-            return self.submit(command, Self::finish);
-        };
-        self.submit(command, move |request, result| match result {
-            Ok(_) => request.propose_after(commands, change),
-            Err(WriteRefusal::FormatPending(_)) => {
-                tracing::warn!(
-                    "the certificates of a deleted user are not revoked, because a member is too old; do not use its name again"
-                );
-                request.propose_after(commands, change);
-            }
-            Err(_) => request.finish(result),
+        self.submit(command, move |request, result| {
+            credentials.warn_unless_revoked(&result, &request.host.state().reader());
+            request.finish(result);
         });
     }
 

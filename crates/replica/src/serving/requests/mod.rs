@@ -374,9 +374,7 @@ pub fn removed(own: NodeId) -> Refused {
 pub fn write_refused(refusal: &WriteRefusal, members: &BTreeMap<NodeId, wire::Member>) -> Refused {
     match refusal {
         WriteRefusal::NotLeader { leader } => not_leader(*leader, members),
-        WriteRefusal::Overloaded | WriteRefusal::FormatPending(_) | WriteRefusal::Stopping => {
-            error(ErrorCode::Unavailable, refusal.to_string())
-        }
+        WriteRefusal::Overloaded | WriteRefusal::Stopping => error(ErrorCode::Unavailable, refusal.to_string()),
         WriteRefusal::OverQuota { bytes_max, .. } => {
             Box::new(wire::Error { limit: *bytes_max, ..*error(ErrorCode::NoSpace, refusal.to_string()) })
         }

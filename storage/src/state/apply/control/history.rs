@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::format::FORMAT_WITH_HOLDS;
 use crate::payload::{CompactionCause, HistoryCommand};
 use crate::state::apply::Run;
 use crate::state::apply::rows::Writer;
@@ -62,9 +61,8 @@ impl<E: Engine> Run<'_, E> {
         }
     }
 
-    /// Does nothing while older members could not apply the same change.
     pub(in crate::state::apply) fn change_past(&mut self, change: impl FnOnce(&mut Past)) {
-        if self.cluster_meta.format >= FORMAT_WITH_HOLDS {
+        if self.writer.rules.records_past {
             change(&mut Arc::make_mut(self.restrictions).past);
             self.writer.meta(PAST, &self.restrictions.past.encode());
         }

@@ -12,7 +12,6 @@ use replica::consensus::driver::{Input, Measurements, Readiness, SettingsEdit, S
 use replica::serving::service::ServiceHost;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use storage::format::FORMAT_WITH_SETTINGS;
 
 /// The nodes forget the grades of former leaders in this time.
 const CALM: Duration = Duration::from_secs(25);
@@ -83,7 +82,6 @@ impl World {
         let membership = self.checks.membership();
         let timeout = leader.driver.core().timing().election_timeout;
         membership.voters().len() >= 3
-            && leader.machine.format() >= FORMAT_WITH_SETTINGS
             && (6 * self.settings.network.delay.1..=Duration::from_secs(1)).contains(&timeout)
             && membership.members().all(|id| !self.nodes[index_of(id)].damage.lost)
     }

@@ -1,33 +1,29 @@
-//! Rolling upgrades from the released versions, each of which supports only an older format, and
-//! downgrades.
+//! Rolling upgrades to a future version with the next format, and downgrades.
 //!
-//! In a run with upgrades, each node begins with one of them. Some restarts change the version,
+//! In a run with upgrades, each node begins with one of the two versions. Some restarts change the version,
 //! usually to the new version. Until the cluster switches to the new format, every mix of versions
 //! must work, and nodes must be able to upgrade and to downgrade. After the switch, the old version
 //! must refuse to run and must change nothing, and the new version must keep working.
 
 use crate::faults::FaultKind;
+use crate::settings::NEXT_FORMAT;
 use crate::world::{Phase, World};
 use replica::errors::failure::{InstallError, NodeFailure};
 use storage::format::STATE_FORMAT;
 use storage::state::StateError;
-
-/// The newest format of each released version.
-const RELEASED: [u32; 3] = [4, 5, 6];
 
 impl World {
     fn upgrades_are_on(&self) -> bool {
         self.settings.faults.is_on(FaultKind::Upgrades)
     }
 
-    /// Installs the old version on all nodes, if this run has upgrades.
-    pub(crate) fn install_old_version(&mut self) {
+    /// Installs the new version on some nodes, if this run has upgrades.
+    pub(crate) fn install_versions(&mut self) {
         if self.upgrades_are_on() {
             for node in &mut self.nodes {
-                node.old_format = *self.random.pick(&RELEASED);
-                node.format_max = node.old_format;
+                node.format_max = *self.random.pick(&[STATE_FORMAT, NEXT_FORMAT]);
             }
-            if self.nodes.iter().any(|node| node.old_format != self.nodes[0].old_format) {
+            if self.nodes.iter().any(|node| node.format_max != self.nodes[0].format_max) {
                 self.counters.count("upgrade: the members began with different formats");
             }
         }
@@ -43,27 +39,26 @@ impl World {
         }
         match self.random.below(10) {
             0..=3 => self.install_newest(node),
-            4 if self.nodes[node].format_max > self.nodes[node].old_format => {
+            4 if self.nodes[node].format_max > STATE_FORMAT => {
                 self.counters.count("upgrade: a node was downgraded");
                 self.trace_line(format_args!("node {}: is downgraded", node + 1));
-                self.nodes[node].format_max = self.nodes[node].old_format;
+                self.nodes[node].format_max = STATE_FORMAT;
             }
             _ => {}
         }
     }
 
     pub(crate) fn install_newest(&mut self, node: usize) {
-        if self.nodes[node].format_max < STATE_FORMAT {
+        if self.nodes[node].format_max < NEXT_FORMAT {
             self.counters.count("upgrade: a node was upgraded");
             self.trace_line(format_args!("node {}: is upgraded", node + 1));
-            self.nodes[node].format_max = STATE_FORMAT;
+            self.nodes[node].format_max = NEXT_FORMAT;
         }
     }
 
     /// Restarts the next node with the new version.
     pub(crate) fn upgrade(&mut self) {
-        let older: Vec<usize> =
-            self.active_nodes().filter(|node| self.nodes[*node].format_max < STATE_FORMAT).collect();
+        let older: Vec<usize> = self.active_nodes().filter(|node| self.nodes[*node].format_max < NEXT_FORMAT).collect();
         if !older.is_empty() {
             let node = *self.random.pick(&older);
             self.install_newest(node);
@@ -81,7 +76,7 @@ impl World {
         );
         if unknown {
             assert!(
-                self.nodes[node].format_max < STATE_FORMAT,
+                self.nodes[node].format_max < NEXT_FORMAT,
                 "node {}: the newest version does not support the format",
                 node + 1
             );

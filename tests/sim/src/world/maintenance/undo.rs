@@ -100,7 +100,7 @@ async fn roll_back(this: &TaskNode, age_ms: u64, pause: Duration) -> Option<()> 
     let request = TimesRequest { at_ms: Some(host.wall_clock_ms() - age_ms), ..TimesRequest::default() };
     let times = history::times(this.service(), request).await.ok()?;
     let (then, now) = (times.revision?, host.state.reader().revision());
-    // Some holds expire early. A follower grants none, and the rollback continues as with an older version.
+    // Some holds expire early. A follower grants none, and the rollback continues without a hold.
     let hold = HoldRequest { range: None, revision: then, id: age_ms % 2, ttl_ms: 2 * age_ms, is_firm: true };
     let _held = undo::hold(this.service(), Requester::Node, hold.clone()).await;
     let all = host.ask_world(move |world, _| differences(world.checks.model(), then, now)).await;

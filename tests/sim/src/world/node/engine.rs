@@ -69,6 +69,8 @@ impl SimEngine {
 }
 
 impl Engine for SimEngine {
+    const FORMAT_MAX: u32 = crate::settings::NEXT_FORMAT;
+
     type Snapshot<'a> = LayeredSnapshot<MemorySnapshot>;
     type Batch<'a> = LayeredBatch;
 

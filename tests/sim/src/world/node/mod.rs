@@ -74,8 +74,6 @@ pub(crate) struct Node {
     pub(crate) configured_to_join: bool,
     /// The newest format that the node's version supports.
     pub(crate) format_max: u32,
-    /// The newest format of the version from which it is upgraded.
-    pub(crate) old_format: u32,
     /// The free space, while another program has filled most of its volume.
     pub(crate) free_bytes: Option<u64>,
     /// The damage to its disk.
@@ -306,7 +304,6 @@ impl Node {
             presence: if index < founders { Presence::Active } else { Presence::Spare },
             configured_to_join: false,
             format_max: STATE_FORMAT,
-            old_format: STATE_FORMAT,
             free_bytes: None,
             // An empty directory without the marker of a new node counts as lost.
             damage: Damage { lost: index >= founders, ..Damage::default() },

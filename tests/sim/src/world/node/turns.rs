@@ -14,7 +14,6 @@ use protocol::{InboundPermit, Verdict};
 use raft::{Changed, FetchSnapshot, Message, NodeId, Role};
 use replica::consensus::driver::Input;
 use std::time::Duration;
-use storage::format::{FORMAT_WITH_FORWARDING, FORMAT_WITH_SHORTCUTS};
 use transport::{decode_message, encode_message};
 
 /// The delay between an input and the driver's run.
@@ -210,10 +209,6 @@ impl World {
             Some(Body::Backlog(_)) | None => "admission: a follower reported its backlog",
         });
         let (is_linked, to) = (self.accepts_peer(from, to), index_of(to));
-        // A released version would close the connection.
-        let is_promise = matches!(message.body, Some(Body::Promised(_)));
-        let format = if is_promise { FORMAT_WITH_SHORTCUTS } else { FORMAT_WITH_FORWARDING };
-        assert!(self.checks.model().format >= format, "node {}: sends {message:?} too early", from + 1);
         self.trace_line(format_args!("{} → {}: {message:?}", from + 1, to + 1));
         let copies = match self.network.delivery(from, to) {
             Delivery::Cut | Delivery::Lost => [None, None],

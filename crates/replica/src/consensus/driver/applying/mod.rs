@@ -50,8 +50,7 @@ impl<H: Host> Driver<H> {
         let is_settled =
             status.role == Role::Leader && self.node.log().term(self.applying.applied()) == Some(status.term);
         let begins_to_lead = is_settled && self.clock.lead(now, status.term, self.host.wall_clock_ms());
-        if begins_to_lead || facts.format > self.formats.in_effect {
-            self.formats.in_effect = self.formats.in_effect.max(facts.format);
+        if begins_to_lead || facts.format > before.format {
             self.raise_format(now);
             self.check_wall_clock(now);
             self.compact_by_age(now);

@@ -31,7 +31,7 @@ pub struct DriverSizes {
     pub apply_entries_max: u64,
     /// The age of a follower's unapplied entries from which the leader slows down.
     pub backlog_tolerated: Duration,
-    /// Whether the core takes the shortcuts of `writes/promises.rs` once the format permits them.
+    /// Whether the core takes the shortcuts of `writes/promises.rs`.
     pub takes_shortcuts: bool,
     /// How much the core's cache keeps of the entries that no node is known to need.
     pub spare_cache_bytes: usize,

@@ -11,6 +11,8 @@ use storage::state::{Engine, StateMachine, Work};
 pub struct StateFacts {
     /// The format in effect.
     pub format: u32,
+    /// See [`StateMachine::is_new`].
+    pub is_new: bool,
     /// The cluster's time in milliseconds since 1970: the greatest of any applied batch. Zero if no
     /// batch carried one.
     pub time_ms: u64,
@@ -28,6 +30,7 @@ impl StateFacts {
     pub fn of<E: Engine>(machine: &StateMachine<E>) -> StateFacts {
         StateFacts {
             format: machine.format(),
+            is_new: machine.is_new(),
             time_ms: machine.time_ms(),
             next_expiry_ms: machine.next_expiry_ms(),
             rewritten_bytes: machine.rewritten_bytes(),

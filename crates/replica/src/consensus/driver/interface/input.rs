@@ -1,7 +1,7 @@
 //! All events that reach the driver.
 
 use crate::consensus::driver::{
-    AuditEdit, AuditWaiter, PurgeWaiter, ReadRefusal, RecordWaiter, Symptoms, WriteRefusal,
+    AuditEdit, ChangeWaiter, PurgeWaiter, ReadRefusal, RecordWaiter, Symptoms, WriteRefusal,
 };
 use crate::consensus::driver::{
     ChangeRequest, DriverStatus, ReadWaiter, SettingsEdit, SettingsWaiter, SpaceSample, StateFacts, TransferWaiter,
@@ -52,7 +52,7 @@ pub enum Input {
     PeerFormat {
         /// The peer.
         peer: NodeId,
-        /// The newest format it supports; zero if it announces none.
+        /// The newest format that it supports.
         format_max: u32,
     },
     /// A peer announces the settings in its file as it connects.
@@ -212,7 +212,7 @@ pub enum Input {
         /// The change.
         edit: Box<AuditEdit>,
         /// Called exactly once.
-        waiter: AuditWaiter,
+        waiter: ChangeWaiter,
     },
     /// Asks to propose an encoded [`AuditRecord`](storage::state::AuditRecord) as an entry of its own.
     ProposeRecord {

@@ -99,7 +99,7 @@ impl<H: Host> Driver<H> {
             dropped_messages: self.dropped_messages,
             membership: status.membership.clone(),
             repair: status.repair,
-            format: self.formats.in_effect,
+            format: self.facts.format,
             quota_bytes: self.space.quota.bytes_max(),
             is_full: self.space.quota.refusal().is_some(),
             peers: self.node.peer_progress().collect(),

@@ -1,6 +1,5 @@
 //! The callbacks for writes and reads, and their possible results.
 
-use crate::consensus::driver::FormatPending;
 use raft::{LogIndex, NodeId};
 use std::time::Duration;
 use storage::state::Outcome;
@@ -58,9 +57,6 @@ pub enum WriteRefusal {
         /// The size of the state, in bytes.
         bytes: u64,
     },
-    /// The command's format is not in effect yet. The write was not applied.
-    #[error("{0}")]
-    FormatPending(FormatPending),
     /// The node is stopping. The write was not applied.
     #[error("the node is stopping")]
     Stopping,

@@ -18,7 +18,6 @@ use protocol::proto::replica::{Backlog, ReplicaMessage};
 use raft::{Instant, NodeId, Role};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use storage::format::FORMAT_WITH_FORWARDING;
 
 /// The longest pause, as a multiple of the job before it.
 const PAUSE_FACTOR_MAX: u32 = 3;
@@ -110,8 +109,7 @@ impl<H: Host> Driver<H> {
         let (backlogs, tolerated) = (&mut self.backlogs, self.sizes.backlog_tolerated);
         let Some(age) = backlogs.job.map(|job| now.since(job.committed)) else { return };
         let is_due = (tolerated..tolerated * AGE_FACTOR_MAX).contains(&age)
-            && backlogs.reported_at.is_none_or(|at| now.since(at) >= tolerated / 4)
-            && self.formats.in_effect >= FORMAT_WITH_FORWARDING;
+            && backlogs.reported_at.is_none_or(|at| now.since(at) >= tolerated / 4);
         if is_due
             && let status = self.node.status()
             && let Some(leader) = status.leader.filter(|_| status.role == Role::Follower)

@@ -5,8 +5,8 @@
 //! revision is kept if either setting keeps it.
 //!
 //! The state knows the cluster time of every revision, so the leader only proposes the age, and the state
-//! machine finds the revision. Before format 7, and for early compaction, each node relies on its own
-//! records of its newest revision instead (`revision_times.rs`). These records begin when the node starts.
+//! machine finds the revision. For early compaction, each node relies on its own records of its newest
+//! revision instead (`revision_times.rs`). These records begin when the node starts.
 //!
 //! A compaction costs a log entry and a flush on every node. It is therefore proposed only ten to twenty
 //! times per retention period. Between compactions, the history can be up to a tenth longer than
@@ -27,7 +27,6 @@ use protocol::kv::milliseconds;
 use protocol::proto::operations::SpaceNeed;
 use raft::{Instant, Term};
 use std::time::Duration;
-use storage::format::{FORMAT_WITH_HOLDS, FORMAT_WITH_TIMES, FORMAT_WITH_TRANSACTIONS};
 use storage::payload::{Command, CompactionCause, HistoryCommand};
 use storage::state::{AGE_STEPS, HistorySize, Hold, Outcome};
 
@@ -129,19 +128,13 @@ struct Compaction {
 }
 
 impl Compaction {
-    /// The revision to compact to, if it is worth a log entry.
-    fn due(&self, now: Instant, sample: &SpaceSample, term: Term) -> Option<u64> {
+    /// The revision to compact to by count, if it is worth a log entry. With an age, the state machine decides instead.
+    fn due(&self, sample: &SpaceSample, term: Term) -> Option<u64> {
         let SpaceLimits { keep_revisions, keep_age, .. } = self.retention.limits;
-        let by_number = keep_revisions.map(|keep| sample.revision.saturating_sub(keep));
-        let by_age = keep_age.map(|age| self.times.revision_before(now, age));
-        let target = by_number.into_iter().chain(by_age).min()?;
+        let keep = keep_revisions.filter(|_| keep_age.is_none())?;
+        let target = sample.revision.saturating_sub(keep);
         let gained = target.saturating_sub(self.compacted(sample, term));
-        let least = match (keep_revisions, keep_age) {
-            // The records are already far enough apart.
-            (_, Some(_)) => 1,
-            (keep, None) => keep.map_or(1, |keep| keep / STEPS).max(1),
-        };
-        (gained >= least).then_some(target)
+        (gained >= (keep / STEPS).max(1)).then_some(target)
     }
 
     /// The revision to compact to for a shortage, if that helps. `held` is the limit that the holds set.
@@ -164,8 +157,7 @@ impl<H: Host> Driver<H> {
     /// Proposes to compact the revisions that have exceeded their age, if there is such a limit.
     pub(in crate::consensus::driver) fn compact_by_age(&mut self, now: Instant) {
         let SpaceLimits { keep_age, keep_revisions, .. } = self.space.compaction.retention.limits;
-        let is_possible = self.formats.in_effect >= FORMAT_WITH_TIMES && self.has_settled_settings();
-        let Some(age) = keep_age.filter(|_| is_possible) else { return };
+        let Some(age) = keep_age.filter(|_| self.has_settled_settings()) else { return };
         let command =
             HistoryCommand::CompactOlder { age_ms: milliseconds(age), keep_revisions: keep_revisions.unwrap_or(0) };
         let waiter: WriteWaiter = Box::new(|result| {
@@ -184,21 +176,20 @@ impl<H: Host> Driver<H> {
         self.log_space.on_state_sampled(sample.bytes);
         self.space.compaction.times.record(now, sample.revision);
         // A leader that is still applying older entries may not know the retention in effect.
-        if !self.has_settled_settings() || self.formats.in_effect < FORMAT_WITH_TRANSACTIONS {
+        if !self.has_settled_settings() {
             return;
         }
         let keep_age = self.space.compaction.retention.limits.keep_age;
-        let dated_age = keep_age.filter(|_| self.formats.in_effect >= FORMAT_WITH_TIMES);
-        if let Some(age) = dated_age.filter(|_| sample.revision > sample.compacted.max(1)) {
+        if let Some(age) = keep_age.filter(|_| sample.revision > sample.compacted.max(1)) {
             let interval = Duration::from_millis(milliseconds(age) / AGE_STEPS).min(AGE_INTERVAL_MAX);
             if self.space.compaction.by_age_at.is_none_or(|at| now.since(at) >= interval) {
                 self.compact_by_age(now);
             }
         }
-        self.compact_by_count_or_early(now, sample, dated_age.is_none());
+        self.compact_by_count_or_early(now, sample);
     }
 
-    fn compact_by_count_or_early(&mut self, now: Instant, sample: SpaceSample, is_by_count: bool) {
+    fn compact_by_count_or_early(&mut self, now: Instant, sample: SpaceSample) {
         let term = self.node.status().term;
         let compaction = &self.space.compaction;
         let (shortage, interval) = match self.space.quota.refusal() {
@@ -206,18 +197,14 @@ impl<H: Host> Driver<H> {
             None => (CompactionCause::LowSpace, EARLY_INTERVAL),
         };
         let held = |cause| Hold::limit(&compaction.holds, self.clock.time_ms().unwrap_or(0), cause);
-        let regular = compaction.due(now, &sample, term).filter(|_| is_by_count);
+        let regular = compaction.due(&sample, term);
         let regular = regular.map(|revision| revision.min(held(CompactionCause::Count)));
         let has_waited = compaction.early_at.is_none_or(|at| now.since(at) >= interval);
         let early = self.space.needs().filter_map(|need| compaction.relief(now, need, held(shortage))).max();
         let early = early.filter(|early| has_waited && Some(*early) > regular);
         let Some(revision) = early.or(regular).filter(|it| *it > compaction.compacted(&sample, term)) else { return };
-        let command = if self.formats.in_effect >= FORMAT_WITH_HOLDS {
-            let cause = if early.is_some() { shortage } else { CompactionCause::Count };
-            Command::History(HistoryCommand::CompactUnheld { revision, cause })
-        } else {
-            Command::Compact { revision }
-        };
+        let cause = if early.is_some() { shortage } else { CompactionCause::Count };
+        let command = Command::History(HistoryCommand::CompactUnheld { revision, cause });
         // The next sample shows whether the compaction was applied. If the proposal is rejected, it
         // is repeated at that sample.
         if self.propose_internal(now, &command).is_none() {
@@ -260,28 +247,10 @@ mod tests {
     #[test]
     fn the_last_revisions_are_kept_and_a_tenth_more_at_most() {
         let kept = compaction(Some(1000), None);
-        assert_eq!(kept.due(at(0), &sample(1099, 0), TERM), None);
-        assert_eq!(kept.due(at(0), &sample(1100, 0), TERM), Some(100));
-        assert_eq!(kept.due(at(0), &sample(1199, 100), TERM), None);
-        assert_eq!(kept.due(at(0), &sample(5000, 100), TERM), Some(4000));
-    }
-
-    #[test]
-    fn what_was_readable_within_the_age_is_kept() {
-        let mut kept = compaction(None, Some(Duration::from_secs(100)));
-        let mut due_at = Vec::new();
-        let mut compacted = 0;
-        // One revision a second.
-        for second in 0..1000 {
-            kept.times.record(at(second), second);
-            if let Some(target) = kept.due(at(second), &sample(second, compacted), TERM) {
-                assert!(target + 100 <= second, "{target} at {second}");
-                assert!(target + 111 >= second, "{target} at {second}");
-                compacted = target;
-                due_at.push(second);
-            }
-        }
-        assert!((90..=180).contains(&due_at.len()), "ten to twenty compactions in each of nine periods: {due_at:?}");
+        assert_eq!(kept.due(&sample(1099, 0), TERM), None);
+        assert_eq!(kept.due(&sample(1100, 0), TERM), Some(100));
+        assert_eq!(kept.due(&sample(1199, 100), TERM), None);
+        assert_eq!(kept.due(&sample(5000, 100), TERM), Some(4000));
     }
 
     #[test]
@@ -302,25 +271,21 @@ mod tests {
     }
 
     #[test]
-    fn with_number_and_age_what_either_keeps_is_kept() {
-        let mut kept = compaction(Some(10), Some(Duration::from_secs(100)));
-        kept.times.record(at(0), 50);
-        assert_eq!(kept.due(at(99), &sample(1000, 0), TERM), None, "nothing is known that is old enough");
-        assert_eq!(kept.due(at(100), &sample(1000, 0), TERM), Some(50));
-        assert_eq!(kept.due(at(100), &sample(55, 0), TERM), Some(45));
+    fn a_count_alone_compacts_nothing_that_an_age_may_keep() {
+        assert_eq!(compaction(Some(10), Some(Duration::from_secs(100))).due(&sample(1000, 0), TERM), None);
     }
 
     #[test]
     fn what_was_asked_for_is_asked_for_again_only_by_the_next_leader() {
         let mut kept = compaction(Some(10), None);
         kept.last_proposed = Some((90, TERM));
-        assert_eq!(kept.due(at(0), &sample(100, 0), TERM), None);
-        assert_eq!(kept.due(at(0), &sample(100, 0), Term(2)), Some(90));
-        assert_eq!(kept.due(at(0), &sample(110, 0), TERM), Some(100));
+        assert_eq!(kept.due(&sample(100, 0), TERM), None);
+        assert_eq!(kept.due(&sample(100, 0), Term(2)), Some(90));
+        assert_eq!(kept.due(&sample(110, 0), TERM), Some(100));
     }
 
     #[test]
     fn without_settings_everything_is_kept() {
-        assert_eq!(compaction(None, None).due(at(1 << 30), &sample(u64::MAX, 0), TERM), None);
+        assert_eq!(compaction(None, None).due(&sample(u64::MAX, 0), TERM), None);
     }
 }

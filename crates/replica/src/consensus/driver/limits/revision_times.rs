@@ -1,5 +1,4 @@
-//! Remembers which revision was the newest at which time, for early compaction, and for retention by age
-//! before format 7.
+//! Remembers which revision was the newest at which time, for early compaction.
 //!
 //! The records do not depend on the retention, so a new retention can use them at once. They are
 //! thinned out as they age: two neighbors are at most a tenth of their age apart. Ten years need fewer

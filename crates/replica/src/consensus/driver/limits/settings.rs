@@ -21,7 +21,6 @@ use raft::{Instant, LogIndex, LogPosition, NodeId, Role, Timing};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use storage::format::{FORMAT_WITH_SETTINGS, FORMAT_WITH_SHORTCUTS};
 use storage::payload::{Command, QuotaKind, StoredSettings};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -37,7 +36,7 @@ const LIMITS_OF_FORWARDED: [Setting; 5] = [
     Setting::LeasesMax,
     Setting::LeaseKeysMax,
 ];
-/// From format 8 on, a follower also encodes the commands that open sessions.
+/// The limits that it writes into the commands that open sessions.
 const LIMITS_OF_SESSIONS: [Setting; 2] = [Setting::SessionsMax, Setting::SessionAnswersMax];
 
 /// The part of a node's configuration that settings in the cluster can override, or that they depend on.
@@ -113,8 +112,8 @@ pub(in crate::consensus::driver) struct Settings {
     pub(in crate::consensus::driver) peer_files: BTreeMap<NodeId, SettingValues>,
     /// The entry of the last change that this node proposed.
     proposed: Option<LogPosition>,
-    /// The digest of the limits before format 8, and from then on.
-    limits_digests: (u64, u64),
+    /// A leader declines the encoded commands of followers with another digest.
+    pub(in crate::consensus::driver) limits_digest: u64,
 }
 
 impl Settings {
@@ -187,18 +186,9 @@ impl<H: Host> Driver<H> {
         };
         let keep_age_min = values.optional(Setting::CompactEarly).map(|_| values.duration(Setting::CompactAgeMin));
         self.space.set_retention(Retention { limits, keep_age_min });
-        let digest = |further: &[Setting]| {
-            let numbers = LIMITS_OF_FORWARDED.iter().map(|it| values.of(*it)).chain([file.delete_keys_max.into()]);
-            let numbers = numbers.chain(further.iter().map(|it| values.of(*it)));
-            xxh3_64(&numbers.flat_map(u64::to_be_bytes).collect::<Vec<u8>>())
-        };
-        self.settings.limits_digests = (digest(&[]), digest(&LIMITS_OF_SESSIONS));
-    }
-
-    /// A leader declines the encoded commands of followers with another digest.
-    pub(in crate::consensus::driver) fn limits_digest(&self) -> u64 {
-        let (older, newer) = self.settings.limits_digests;
-        if self.formats.in_effect >= FORMAT_WITH_SHORTCUTS { newer } else { older }
+        let numbers = LIMITS_OF_FORWARDED.iter().map(|it| values.of(*it)).chain([file.delete_keys_max.into()]);
+        let numbers = numbers.chain(LIMITS_OF_SESSIONS.iter().map(|it| values.of(*it)));
+        self.settings.limits_digest = xxh3_64(&numbers.flat_map(u64::to_be_bytes).collect::<Vec<u8>>());
     }
 
     pub(in crate::consensus::driver) fn on_settings_edit(
@@ -231,11 +221,9 @@ impl<H: Host> Driver<H> {
         if status.role != Role::Leader {
             return Err(SettingsRefusal::Write(WriteRefusal::NotLeader { leader: status.leader }));
         }
-        if !self.has_settled_settings() {
+        if !self.has_settled_settings() || self.awaits_raise() {
             return Err(SettingsRefusal::Busy);
         }
-        self.check_format(FORMAT_WITH_SETTINGS)
-            .map_err(|it| SettingsRefusal::Write(WriteRefusal::FormatPending(it)))?;
         let mut stored = StoredSettings::clone(&self.settings.stored);
         let checked = match edit {
             SettingsEdit::Set(setting, value) => {

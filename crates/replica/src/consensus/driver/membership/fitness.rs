@@ -161,14 +161,7 @@ impl<H: Host> Driver<H> {
 
     /// Returns what another voter has just said about itself.
     pub(super) fn fitness_of(&self, now: Instant, voter: NodeId) -> Option<Fitness> {
-        let report = self.probes.report_within(now, voter, self.stall_time())?;
-        // Version 0.2 says only whether it can lead, and cannot verify its state.
-        Some(report.fitness.unwrap_or_else(|| Fitness {
-            counts: report.can_lead,
-            unreached: self.own_grade(now).unreached,
-            is_verified: true,
-            ..Fitness::default()
-        }))
+        self.probes.report_within(now, voter, self.stall_time())?.fitness
     }
 
     /// Returns what this node tells a peer about itself.

@@ -176,7 +176,7 @@ pub enum ChangeBusy {
         /// The next leader.
         target: NodeId,
     },
-    /// The leader has committed nothing in its term yet.
+    /// The leader has committed nothing in its term yet, or has not raised an old format yet.
     #[error("the leader has only just been elected")]
     TooEarly,
     /// The change depends on a voter that has not responded yet but still may.
@@ -373,6 +373,9 @@ impl<H: Host> Driver<H> {
         let status = self.node.status();
         if status.role != Role::Leader {
             return Err(ChangeRefusal::NotLeader { leader: status.leader });
+        }
+        if self.awaits_raise() {
+            return Err(ChangeRefusal::Busy(ChangeBusy::TooEarly));
         }
         let membership = status.membership;
         if membership.is_joint() {

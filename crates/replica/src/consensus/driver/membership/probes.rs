@@ -11,7 +11,6 @@ use protocol::proto::replica::{Condition, Fitness, Probe, ProbeReply, ReplicaMes
 use raft::{Instant, NodeId, Role};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
-use storage::format::FORMAT_WITH_SETTINGS;
 
 pub(super) const PROBE_INTERVAL: Duration = HOUSEKEEPING_INTERVAL;
 /// A report or a reply counts for this long, so that a single lost probe changes nothing.
@@ -87,7 +86,7 @@ impl<H: Host> Driver<H> {
         // A node that waits for its first snapshot knows no members yet.
         let is_recent = |peer: &Peer| peer.report.is_some_and(|(at, _)| now.since(at) <= VALID_FOR);
         self.probes.peers.retain(|id, peer| status.membership.contains(*id) || is_recent(peer));
-        if self.formats.in_effect < FORMAT_WITH_SETTINGS || !status.membership.is_voter(status.id) {
+        if !status.membership.is_voter(status.id) {
             return;
         }
         let sent = self.timestamp_echoes.timestamp(now);

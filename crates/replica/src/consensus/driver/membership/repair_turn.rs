@@ -12,7 +12,6 @@ use crate::consensus::driver::{Driver, Host};
 use protocol::proto::replica::Condition;
 use raft::{Instant, NodeId, Role};
 use std::time::Duration;
-use storage::format::FORMAT_WITH_SETTINGS;
 
 /// The progress toward a repair, on the damaged node and on the leader.
 #[derive(Debug, Default)]
@@ -51,12 +50,6 @@ impl<H: Host> Driver<H> {
         let status = self.node.status();
         let voters = status.membership.voters();
         let leader = status.leader.and_then(|leader| self.fitness_of(now, leader));
-        // Older versions send no probes, or none to learners, so the node cannot learn more than this.
-        if self.formats.in_effect < FORMAT_WITH_SETTINGS
-            || (leader.is_none() && status.membership.is_learner(status.id))
-        {
-            return voters.iter().filter(|id| **id != status.id).count() > voters.len() / 2 && status.leader.is_some();
-        }
         let has_intact_copy = leader.is_some_and(|it| it.is_verified && it.condition() < Condition::Damaged);
         let goes_first = |id: &NodeId| *id < status.id && self.fitness_of(now, *id).is_some_and(|it| it.needs_repair);
         has_intact_copy

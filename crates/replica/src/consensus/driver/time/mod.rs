@@ -1,8 +1,8 @@
 //! The cluster's time, as the leader counts it (`docs/decisions/0009-commands-of-format-4.md`).
 //!
 //! Every node learns the time from the log: each batch of writes carries a time, and the state
-//! keeps the highest time that it has applied. Leases and sessions expire by this time. From format
-//! 4 on, the cluster time does not follow a wall clock. A new leader first applies everything that
+//! keeps the highest time that it has applied. Leases and sessions expire by this time. The
+//! cluster time does not follow a wall clock. A new leader first applies everything that
 //! earlier leaders committed. It then continues from the time in its state, and advances that time
 //! with its monotonic clock. The leader's wall clock only provides the starting time for a state
 //! that has never had a time, so setting a wall clock affects no lease. No time passes while there
@@ -83,8 +83,7 @@ impl ClusterClock {
         self.applied = self.applied.max(Duration::from_millis(time_ms));
         self.advance(now);
         if let Some(leader_clock) = &mut self.leader_clock {
-            // An earlier leader may have been ahead, or batches may carry wall clocks in an older
-            // format.
+            // An earlier leader may have been ahead.
             leader_clock.time = leader_clock.time.max(self.applied);
         }
     }

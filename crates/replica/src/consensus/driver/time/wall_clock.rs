@@ -8,7 +8,6 @@ use crate::consensus::driver::{Driver, Host};
 use raft::{Instant, NodeId, Term};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use storage::format::{FORMAT_WITH_HOLDS, FORMAT_WITH_TIMES};
 use storage::payload::{Command, HistoryCommand};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -30,8 +29,6 @@ pub(in crate::consensus::driver) struct WallClocks {
 #[derive(Debug, Clone, Copy)]
 struct Recorded {
     term: Term,
-    /// In format 8, the first proposal also gives the history its ID.
-    format: u32,
     reading: i64,
     offset_ms: i64,
     /// The tolerances are meant for wall clocks. A pause that the cluster time has skipped is known exactly, and
@@ -86,7 +83,7 @@ impl<H: Host> Driver<H> {
     pub(in crate::consensus::driver) fn check_wall_clock(&mut self, now: Instant) {
         self.wall_clocks.checked_at = Some(now);
         self.clock.advance(now);
-        let Some(time_ms) = self.clock.time_ms().filter(|_| self.formats.in_effect >= FORMAT_WITH_TIMES) else {
+        let Some(time_ms) = self.clock.time_ms() else {
             return;
         };
         let own = reading(self.host.wall_clock_ms(), now);
@@ -97,11 +94,10 @@ impl<H: Host> Driver<H> {
         let chosen = confirmed.unwrap_or(own);
         let (offset_ms, is_confirmed) = (chosen.saturating_sub(reading(time_ms, now)), confirmed.is_some());
         let tolerance_ms = if chosen == own { OWN_TOLERANCE_MS } else { AGREEMENT_MS };
-        let format = self.formats.in_effect;
         let skipped = self.clock.skipped();
         let continued = self.wall_clocks.recorded.filter(|it| it.term == term && it.skipped == skipped);
         let unchanged = continued.filter(|it| it.offset_ms.abs_diff(offset_ms) <= tolerance_ms);
-        if unchanged.is_some_and(|it| it.format == format && (it.is_confirmed || !is_confirmed)) {
+        if unchanged.is_some_and(|it| it.is_confirmed || !is_confirmed) {
             return self.dispute_clock(now, self.wall_clocks.disagreement(own));
         }
         // A confirmation must not move the times that a backup has already reported, not even by a rounding error.
@@ -115,7 +111,7 @@ impl<H: Host> Driver<H> {
         if self.propose_internal(now, &Command::History(HistoryCommand::SetClock { offset_ms, is_confirmed })).is_some()
         {
             self.wall_clocks.recorded =
-                Some(Recorded { term, format, reading: chosen, offset_ms, skipped, is_confirmed, is_disputed: false });
+                Some(Recorded { term, reading: chosen, offset_ms, skipped, is_confirmed, is_disputed: false });
             self.dispute_clock(now, self.wall_clocks.disagreement(own));
             if chosen != own {
                 let ahead_ms = own.saturating_sub(chosen);
@@ -131,7 +127,6 @@ impl<H: Host> Driver<H> {
     fn dispute_clock(&mut self, now: Instant, by_ms: u64) {
         let Some(recorded) = self.wall_clocks.recorded.filter(|it| !it.is_confirmed && !it.is_disputed) else { return };
         if by_ms > AGREEMENT_MS
-            && self.formats.in_effect >= FORMAT_WITH_HOLDS
             && self.propose_internal(now, &Command::History(HistoryCommand::DisputeClock { by_ms })).is_some()
         {
             self.wall_clocks.recorded = Some(Recorded { is_disputed: true, ..recorded });

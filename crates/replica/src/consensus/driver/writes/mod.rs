@@ -1,10 +1,10 @@
 //! The write path from the inbox to the log: admission, batching, proposal and response.
 //!
 //! All reasons to reject a write *before it enters the log* are checked here, in this order:
-//! whether this node is the leader, whether the command's format is in effect, whether there is
-//! space (`quota.rs`), and whether the write can complete in time (`scheduler/`). The Raft core decides
-//! last; a write that it rejects never enters the log either. A renewal of a lease neither waits nor is
-//! rejected because of the load.
+//! whether this node is the leader, whether there is space (`quota.rs`), and whether the write can complete
+//! in time (`scheduler/`). The Raft core decides last; a write that it rejects never enters the log either.
+//! All writes wait for the raise of an old format (`format.rs`). Apart from that, a renewal of a lease
+//! neither waits nor is rejected because of the load.
 
 pub(super) mod early_renewals;
 pub(super) mod forwarding;
@@ -32,11 +32,17 @@ impl<H: Host> Driver<H> {
             return (request.waiter)(Err(refusal));
         }
         self.follow_wall_clock(now);
-        if request.command.is_renewal() {
+        if request.command.is_renewal() && !self.awaits_raise() {
             return self.add_to_batch(now, request, Cost::default());
         }
         let (bytes, kind) = (request.command.bytes_len() as u64, request.command.work_kind().index());
-        match self.scheduler.offer(now, Demand { caller: caller.unwrap_or_default(), bytes, kind }, request) {
+        let demand = Demand { caller: caller.unwrap_or_default(), bytes, kind };
+        let offered = if self.awaits_raise() {
+            self.scheduler.enqueue(demand, request)
+        } else {
+            self.scheduler.offer(now, demand, request)
+        };
+        match offered {
             Offered::Admitted(admitted) => self.add_admitted(now, admitted),
             Offered::Queued => {}
             Offered::Refused(request) => self.refuse_for_load(now, request),
@@ -49,7 +55,9 @@ impl<H: Host> Driver<H> {
             let leader = self.node.status().leader;
             self.scheduler.drain().into_iter().for_each(|it| (it.waiter)(Err(WriteRefusal::NotLeader { leader })));
         }
-        while let Some(admitted) = self.scheduler.next(now) {
+        while !self.awaits_raise()
+            && let Some(admitted) = self.scheduler.next(now)
+        {
             match self.check_write(&admitted.write.command) {
                 Ok(()) => self.add_admitted(now, admitted),
                 Err(refusal) => {
@@ -125,12 +133,11 @@ impl<H: Host> Driver<H> {
         if status.role != Role::Leader {
             return Err(WriteRefusal::NotLeader { leader: status.leader });
         }
-        self.check_format(command.format()).map_err(WriteRefusal::FormatPending)?;
         self.space.quota.refusal().filter(|_| command.is_growth()).map_or(Ok(()), Err)
     }
 
     /// Proposes an internal command of the leader as a separate entry. Returns its position, or
-    /// `None` if the core rejects it.
+    /// `None` if it is rejected.
     pub(super) fn propose_internal(&mut self, now: Instant, command: &Command<'_>) -> Option<LogPosition> {
         // The next leader decides from the applied state, so nobody waits for this command.
         self.propose_internal_for(now, command, Box::new(|_| {}))
@@ -148,13 +155,18 @@ impl<H: Host> Driver<H> {
         })
     }
 
-    /// Calls `propose` to create a separate entry after the collected writes. Returns the position
-    /// of the entry, or `None` if the core rejects it.
+    /// Calls [`propose_entry`](Self::propose_entry), unless the raise of the format must come first.
     pub(super) fn propose_separately(
         &mut self,
         now: Instant,
         propose: impl FnOnce(&mut Driver<H>),
     ) -> Option<LogPosition> {
+        if self.awaits_raise() { None } else { self.propose_entry(now, propose) }
+    }
+
+    /// Calls `propose` to create a separate entry after the collected writes. Returns the position
+    /// of the entry, or `None` if the core rejects it.
+    pub(super) fn propose_entry(&mut self, now: Instant, propose: impl FnOnce(&mut Driver<H>)) -> Option<LogPosition> {
         self.propose_batch(now);
         let before = self.proposals.newest();
         propose(self);
@@ -166,8 +178,8 @@ impl<H: Host> Driver<H> {
         if self.proposals.collected() == 0 {
             return;
         }
-        let time_ms = self.batch_time(now);
-        let payload = self.proposals.take_payload(time_ms);
+        self.clock.advance(now);
+        let payload = self.proposals.take_payload(self.clock.time_ms());
         self.step(now, Event::Propose { payload });
         assert_eq!(self.proposals.collected(), 0, "the core responds to a proposal in the same step");
     }

@@ -9,7 +9,6 @@ use protocol::proto::replica::ReplicaMessage;
 use protocol::proto::replica::replica_message::Body;
 use raft::{Event, Instant, LogIndex, Promise};
 use std::collections::VecDeque;
-use storage::format::FORMAT_WITH_SHORTCUTS;
 
 /// When this leader has first promised each index that it has not committed, in ascending order.
 #[derive(Default)]
@@ -27,11 +26,6 @@ impl OpenPromises {
 }
 
 impl<H: Host> Driver<H> {
-    /// Lets the core take its shortcuts if every member supports them.
-    pub(in crate::consensus::driver) fn allow_shortcuts(&mut self) {
-        self.node.use_shortcuts(self.sizes.takes_shortcuts && self.formats.in_effect >= FORMAT_WITH_SHORTCUTS);
-    }
-
     pub(in crate::consensus::driver) fn send_promises(&mut self, now: Instant) {
         while let Some((to, Promise { term, index })) = self.node.next_promise() {
             if self.promises.0.back().is_none_or(|(last, _)| *last < index) {

@@ -118,14 +118,18 @@ impl<T> Scheduler<T> {
         if !self.has_queued() && self.in_log.in_window < size {
             return Offered::Admitted(self.admit(now, demand, write, Cost { in_window: weight, ..Cost::default() }));
         }
-        let limit = self.queue_limit();
-        let (queued, _) = self.queue.standing(demand.caller, limit);
+        let (queued, _) = self.queue.standing(demand.caller, self.queue_limit());
         // As in FQ-CoDel, a caller without a backlog goes first. A crowd of them gets only a small part of the log, or it
         // would starve the others. As in the ledger, each write leaves as much of that part free as it takes.
         if queued == 0 && self.in_log.passed + 2 * weight <= QUANTUM.min(size / 4) {
             return Offered::Admitted(self.admit(now, demand, write, Cost { passed: weight, ..Cost::default() }));
         }
-        if self.queue.rejects(demand.caller, limit, self.queue_max) {
+        self.enqueue(demand, write)
+    }
+
+    /// Lets a write wait for [`Scheduler::next`], unless the queue is full.
+    pub(crate) fn enqueue(&mut self, demand: Demand, write: T) -> Offered<T> {
+        if self.queue.rejects(demand.caller, self.queue_limit(), self.queue_max) {
             return Offered::Refused(write);
         }
         // Estimates may still change, so they refuse nobody.

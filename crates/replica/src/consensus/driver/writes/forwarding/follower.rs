@@ -90,8 +90,7 @@ impl<H: Host> Driver<H> {
     /// Accepts a write that may be forwarded.
     pub(in crate::consensus::driver) fn on_forwardable(&mut self, now: Instant, request: WriteRequest) {
         let is_renewal_at_risk = request.command.is_renewal() && !self.is_current(now, RENEWAL_AGE_MAX);
-        let is_in_format = self.formats.in_effect >= request.command.forwarding_format();
-        if self.node.status().role == Role::Leader || !is_in_format || is_renewal_at_risk {
+        if self.node.status().role == Role::Leader || is_renewal_at_risk {
             return self.on_write(now, request);
         }
         if self.outgoing.held.due.is_some() && !request.command.is_renewal() {
@@ -151,7 +150,7 @@ impl<H: Host> Driver<H> {
 
     /// Sends the batch, which may be empty. Returns false if it was certainly not sent.
     fn send_writes(&mut self, leader: NodeId, term: Term, first: u64) -> bool {
-        let limits_digest = self.limits_digest();
+        let limits_digest = self.settings.limits_digest;
         let Outgoing { batch, callers, pending, .. } = &mut self.outgoing;
         let writes = Writes {
             process: pending.process,

@@ -69,7 +69,7 @@ impl<H: Host> Driver<H> {
         let Some((commands, end)) = commands_of(writes) else {
             return tracing::warn!(peer = %from, "a follower has forwarded a malformed batch");
         };
-        let has_same_limits = limits_digest == self.limits_digest();
+        let has_same_limits = limits_digest == self.settings.limits_digest;
         let senders = &mut self.incoming.senders;
         if senders.len() >= self.sizes.senders_max && !senders.contains_key(&process) {
             return self.send_declined(from, term, process, vec![Numbers { first: oldest, end }]);
