@@ -7,11 +7,10 @@
 //! resolved against the file's directory.
 
 use crate::failure::Failure;
+use crate::formats::import::Problem;
+use crate::formats::import::env::{Reader, name_and_rest};
 use crate::quoting::quoted;
 use std::path::{Path, PathBuf};
-
-/// The variable in which the file from `raftkv init` stores its own directory.
-const DIRECTORY_VARIABLE: &str = "$RAFTKV_ADMIN";
 
 /// The settings in the file.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -46,20 +45,21 @@ pub(crate) fn read(given: &Path) -> Result<EnvironmentFile, Failure> {
     })
 }
 
-fn parse(text: &str, folder: &Path) -> Result<EnvironmentFile, String> {
+fn parse(text: &str, folder: &Path) -> Result<EnvironmentFile, Problem> {
     let mut found = EnvironmentFile::default();
-    for line in text.lines().map(str::trim) {
-        let assignment = line.strip_prefix("export ").map_or(line, str::trim_start);
-        let Some((name, raw)) = assignment.split_once('=') else { continue };
-        let list = || value(name, raw, folder).map(|value| addresses(&value));
-        let path = || value(name, raw, folder).map(|value| Some(folder.join(value)));
-        match name {
-            "RAFTKV_ENDPOINTS" => found.endpoints = list()?,
-            "RAFTKV_CA" => found.ca = path()?,
-            "RAFTKV_CERT" => found.cert = path()?,
-            "RAFTKV_KEY" => found.key = path()?,
-            "RAFTKV_HTTP" => found.http = list()?,
-            _ => {}
+    let mut reader = Reader::new(text, None);
+    if let Some(folder) = folder.to_str() {
+        reader.variables.define("RAFTKV_ADMIN", folder);
+    }
+    while let Some(line) = reader.peek() {
+        let mut value = || reader.assignment().map(|(_, value)| value.text);
+        match name_and_rest(line) {
+            Some(("RAFTKV_ENDPOINTS", _)) => found.endpoints = addresses(&value()?),
+            Some(("RAFTKV_CA", _)) => found.ca = Some(folder.join(value()?)),
+            Some(("RAFTKV_CERT", _)) => found.cert = Some(folder.join(value()?)),
+            Some(("RAFTKV_KEY", _)) => found.key = Some(folder.join(value()?)),
+            Some(("RAFTKV_HTTP", _)) => found.http = addresses(&value()?),
+            _ => reader.skip(line.len()),
         }
     }
     Ok(found)
@@ -68,25 +68,6 @@ fn parse(text: &str, folder: &Path) -> Result<EnvironmentFile, String> {
 /// Splits a comma-separated list of addresses.
 pub(crate) fn addresses(list: &str) -> Vec<String> {
     list.split(',').map(str::trim).filter(|one| !one.is_empty()).map(str::to_owned).collect()
-}
-
-/// Returns the value of an assignment, without its quotes.
-fn value(name: &str, raw: &str, folder: &Path) -> Result<String, String> {
-    let words = shell_words::split(raw).map_err(|cause| format!("{name}: {cause}"))?;
-    let [word] = words.as_slice() else { return Err(format!("{name}: expected one word, found {}", words.len())) };
-    if raw.starts_with('\'') {
-        return Ok(word.clone());
-    }
-    let expanded = match word.strip_prefix(DIRECTORY_VARIABLE) {
-        Some(rest) => {
-            format!("{}{rest}", folder.to_str().ok_or_else(|| format!("{name}: the path is not valid UTF-8"))?)
-        }
-        None => word.clone(),
-    };
-    if word.trim_start_matches(DIRECTORY_VARIABLE).contains(['$', '`']) {
-        return Err(format!("{name}: {word} has to be expanded by a shell"));
-    }
-    Ok(expanded)
 }
 
 #[cfg(test)]
@@ -121,9 +102,9 @@ mod tests {
 
     #[test]
     fn what_only_a_shell_could_tell_is_refused() {
-        for bad in ["RAFTKV_CA=$HOME/ca.crt", "RAFTKV_CA=\"`pwd`/ca\"", "RAFTKV_KEY='open", "RAFTKV_CERT=a b"] {
+        for bad in ["RAFTKV_CA=$HOME/ca.crt", "RAFTKV_CA=\"$(pwd)/ca\"", "RAFTKV_KEY='open", "RAFTKV_CERT=`pwd`"] {
             let problem = parse(bad, Path::new("/d")).unwrap_err();
-            assert!(problem.starts_with("RAFTKV_"), "{bad}: {problem}");
+            assert!(problem.to_string().contains("the value of `RAFTKV_"), "{bad}: {problem}");
         }
     }
 

@@ -1,9 +1,9 @@
 //! Reads and writes the audit files: receipts, keys, checkpoints and evidence.
 
 use crate::failure::{Code, Failure};
-use crate::process::source::{self, encoding_of};
+use crate::process::source;
 use client::proof::ProofError;
-use encoding_rs::{UTF_8, WINDOWS_1252};
+use encoding_rs::UTF_8;
 use pki::atomic_file::AtomicFile;
 use std::fmt::Display;
 use std::io::{Read, Write};
@@ -14,9 +14,7 @@ use std::str::FromStr;
 /// each.
 const BYTES_MAX: u64 = 64 << 20;
 
-/// Reads a file in any Unicode encoding. Any other file is decoded as Windows-1252: everything in
-/// these files is ASCII except for dashes, so the dashes must have been saved in a Windows code
-/// page.
+/// Reads a file in UTF-8, or in UTF-16 with a byte order mark.
 pub(crate) fn read<T: FromStr<Err = ProofError>>(path: &Path) -> Result<T, Failure> {
     let mut bytes = Vec::new();
     let read = source::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut bytes);
@@ -24,11 +22,13 @@ pub(crate) fn read<T: FromStr<Err = ProofError>>(path: &Path) -> Result<T, Failu
         return Err(Failure::usage(format!("{} is too large: the limit is {BYTES_MAX} bytes", path.display()))
             .with_next("give a file that raftkv-cli has written"));
     }
-    let unmarked = if str::from_utf8(&bytes).is_ok() { UTF_8 } else { WINDOWS_1252 };
-    let (encoding, mark_bytes) = encoding_of(&bytes, None).unwrap_or((unmarked, 0));
+    let (text, ..) = UTF_8.decode(&bytes);
     // Mail and web pages turn spaces into no-break spaces.
-    let text = encoding.decode_without_bom_handling(&bytes[mark_bytes..]).0.replace('\u{a0}', " ");
-    text.parse().map_err(|cause| invalid(path.display(), &cause))
+    text.replace('\u{a0}', " ").parse().map_err(|cause| {
+        let failure = invalid(path.display(), &cause);
+        let next = "the file is not UTF-8 text; save it as UTF-8 if an editor has converted it, or get another copy";
+        if text.contains(['\0', char::REPLACEMENT_CHARACTER]) { failure.with_next(next) } else { failure }
+    })
 }
 
 /// Writes the content and publishes the file.

@@ -6,7 +6,6 @@ use crate::failure::Failure;
 use crate::output::print_stderr;
 use crate::process::input::{self, StdinArgument};
 use bytes::Bytes;
-use encoding_rs::{Encoding, UTF_16BE, UTF_16LE};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{IsTerminal, Read};
@@ -111,18 +110,6 @@ pub(crate) fn open(path: &Path) -> Result<File, Failure> {
 /// Removes the byte order mark that some editors put at the beginning of a file.
 pub(crate) fn without_byte_order_mark(text: &str) -> &str {
     text.strip_prefix('\u{feff}').unwrap_or(text)
-}
-
-/// Detects the encoding from the first bytes of a file, and falls back to `named`. Returns the
-/// encoding and the length of the byte order mark. Zero bytes between the letters indicate UTF-16
-/// without a byte order mark.
-pub(crate) fn encoding_of(start: &[u8], named: Option<&'static Encoding>) -> Option<(&'static Encoding, usize)> {
-    Encoding::for_bom(start).or(match (named, start) {
-        (Some(named), _) => Some((named, 0)),
-        (None, [first, 0, ..]) if *first != 0 => Some((UTF_16LE, 0)),
-        (None, [0, second, ..]) if *second != 0 => Some((UTF_16BE, 0)),
-        (None, _) => None,
-    })
 }
 
 fn read_at_most(input: impl Read, what: &str, bytes_max: u64) -> Result<Bytes, Failure> {

@@ -217,10 +217,14 @@ async fn an_auditor_needs_no_role_and_a_receipt_needs_to_read() {
     }
 
     let shown = cluster.sh("raftkv-cli receipt verify receipt --trust keys");
-    for encoding in ["UTF-16", "UTF-16BE", "WINDOWS-1252"] {
-        let saved = format!(
-            "for file in receipt keys; do sed 's/$/\\r/' $file | iconv -f UTF-8 -t {encoding} > $file.txt; done"
-        );
-        assert_eq!(cluster.sh(&format!("{saved}; raftkv-cli receipt verify receipt.txt --trust keys.txt")), shown);
+    let verify_in = |encoding: &str| {
+        format!(
+            "for file in receipt keys; do sed 's/$/\\r/' $file | iconv -f UTF-8 -t {encoding} > $file.txt; done
+            raftkv-cli receipt verify receipt.txt --trust keys.txt"
+        )
+    };
+    assert_eq!(cluster.sh(&verify_in("UTF-16")), shown);
+    for encoding in ["UTF-16BE", "WINDOWS-1252"] {
+        cluster.says(&verify_in(encoding), 9, "save it as UTF-8");
     }
 }

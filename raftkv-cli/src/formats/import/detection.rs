@@ -6,7 +6,8 @@
 //! Java properties resemble the other formats, so only their extension selects them. `--format` overrides
 //! everything.
 
-use super::{HEADER_BYTES, HEADER_LINES, Options, Problem, TEXT_BYTES_MAX, csv, env, excerpt, ndjson, read_line, utf8};
+use super::text::utf8_start;
+use super::{HEADER_BYTES, HEADER_LINES, Options, Problem, TEXT_BYTES_MAX, csv, env, excerpt, ndjson, read_line};
 use clap::ValueEnum;
 use std::fmt;
 use std::io::BufRead;
@@ -79,7 +80,7 @@ pub(super) fn syntax_of(
     options: &Options,
 ) -> Result<Option<Syntax>, Problem> {
     let Some((first_line, start)) = read_first_line(text, head)? else { return Ok(None) };
-    let first = utf8(&head[start..]).trim();
+    let first = utf8_start(head)?.trim();
     let is_json = first.starts_with(['{', '[']) && !env::is_section(first);
     // The title above a CSV header may begin with a bracket.
     let may_be_title = options.extension == Some(FileFormat::Csv) && !first.starts_with("{\"");
@@ -103,15 +104,16 @@ pub(super) fn syntax_of(
     }
     for line in (first_line + 1..).take(HEADER_LINES - 1) {
         let is_full = (head.len() - start) as u64 >= HEADER_BYTES;
-        if is_full || read_line(text, head, HEADER_BYTES).map_err(|cause| Problem::of_io(line, cause))? == 0 {
+        if is_full || read_line(text, head, HEADER_BYTES).map_err(|cause| Problem::of_io(line, &cause))? == 0 {
             break;
         }
     }
+    let head = utf8_start(head)?;
     match (csv::find_header(head, &options.columns), format) {
         (Some(header), Some(_)) => Ok(Some(Syntax::Csv { delimiter: header.delimiter })),
         (None, Some(_)) => Err(csv::no_header(first_line, &options.columns)),
         (None, None) if is_json => Ok(Some(Syntax::Json)),
-        (header, None) => csv_or_env(utf8(head), header, options.extension).map(Some),
+        (header, None) => csv_or_env(head, header, options.extension).map(Some),
     }
 }
 
@@ -121,10 +123,10 @@ fn read_first_line(text: &mut impl BufRead, head: &mut Vec<u8>) -> Result<Option
     let mut line = 1;
     while (head.len() as u64) < TEXT_BYTES_MAX {
         let start = head.len();
-        if read_line(text, head, HEADER_BYTES).map_err(|cause| Problem::of_io(line, cause))? == 0 {
+        if read_line(text, head, HEADER_BYTES).map_err(|cause| Problem::of_io(line, &cause))? == 0 {
             return Ok(None);
         }
-        if !utf8(&head[start..]).trim().is_empty() {
+        if !String::from_utf8_lossy(&head[start..]).trim().is_empty() {
             return Ok(Some((line, start)));
         }
         line += u64::from(head.ends_with(b"\n"));

@@ -125,6 +125,7 @@ fn pair(line: u64, key: String, value: &RawValue) -> Result<Pair, Problem> {
     let text = match scalar(value) {
         Ok(Some(text)) => text,
         Ok(None) => return Err(of_key("null").with_next("\"\" for an empty value, or remove the key")),
+        Err(problem) if !value.get().starts_with(['{', '[']) => return Err(of_key(&problem)),
         Err(problem) => {
             return Err(of_key(&problem).with_next(
                 "--flatten, which imports one key for each of its fields, or write the JSON text as a string",

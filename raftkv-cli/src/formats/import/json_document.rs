@@ -106,16 +106,17 @@ pub(super) fn items(value: &RawValue) -> Option<impl Iterator<Item = &RawValue>>
 
 /// Returns the text of a string, number or boolean, or `None` for null.
 pub(super) fn scalar(value: &RawValue) -> Result<Option<String>, String> {
-    match value.get().as_bytes() {
-        [b'"', ..] => {
-            serde_json::from_str(value.get()).map(Some).map_err(|cause| format!("not a valid string: {cause}"))
-        }
-        [b'{', ..] => Err("an object".to_owned()),
-        [b'[', ..] => Err("an array".to_owned()),
-        b"null" => Ok(None),
-        digits if digits.len() as u64 > TEXT_BYTES_MAX => Err(format!("a number of more than {TEXT_BYTES_MAX} bytes")),
-        _ => Ok(Some(value.get().to_owned())),
+    let text = match value.get().as_bytes() {
+        [b'"', ..] => serde_json::from_str(value.get()).map_err(|cause| format!("not a valid string: {cause}"))?,
+        [b'{', ..] => return Err("an object".to_owned()),
+        [b'[', ..] => return Err("an array".to_owned()),
+        b"null" => return Ok(None),
+        _ => value.get().to_owned(),
+    };
+    if text.len() as u64 > TEXT_BYTES_MAX {
+        return Err(format!("longer than {TEXT_BYTES_MAX} bytes, and no cluster accepts such a value"));
     }
+    Ok(Some(text))
 }
 
 /// Finds the line numbers of values, which must be requested in document order.

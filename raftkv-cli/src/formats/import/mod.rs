@@ -22,11 +22,10 @@
 mod consul;
 mod csv;
 mod detection;
-mod env;
+pub(crate) mod env;
 mod etcd;
 mod json;
 mod json_document;
-mod json_strings;
 mod ndjson;
 mod nested;
 mod pair;
@@ -41,12 +40,10 @@ pub(crate) use detection::{FileFormat, foreign_extension};
 use encoding_rs::Encoding;
 pub(crate) use env::{VariableMode, is_env_name};
 use json_document::Document;
-use json_strings::BoundedStrings;
 pub(crate) use pair::Pair;
 use std::collections::BTreeSet;
 use std::fmt;
-use std::io::{self, BufRead, BufReader, Read};
-use text::Text;
+use std::io::{self, BufRead, Read};
 
 /// The maximum size of a CSV row, a `.env` line or a JSON string. The largest value that a cluster
 /// can be configured to accept takes 40 MiB in base64.
@@ -89,16 +86,9 @@ impl Problem {
         self
     }
 
-    /// Converts an I/O error. If a reader of this module wrapped a `Problem` in it, returns that
-    /// problem.
-    fn of_io(line: u64, cause: io::Error) -> Problem {
-        match cause.downcast::<Problem>() {
-            Ok(problem) => problem,
-            Err(cause) => {
-                let Failure { code, cause, next, .. } = Failure::io("the input cannot be read", &cause);
-                Problem { line, code, cause, next }
-            }
-        }
+    fn of_io(line: u64, cause: &io::Error) -> Problem {
+        let Failure { code, cause, next, .. } = Failure::io("the input cannot be read", cause);
+        Problem { line, code, cause, next }
     }
 }
 
@@ -107,8 +97,6 @@ impl fmt::Display for Problem {
         write!(f, "line {}: {}", self.line, self.cause)
     }
 }
-
-impl std::error::Error for Problem {}
 
 impl From<Problem> for Failure {
     fn from(Problem { line: _, code, cause, next }: Problem) -> Failure {
@@ -150,12 +138,12 @@ pub(crate) struct Summary {
 
 /// Reads a file and passes its key-value pairs to `take`.
 pub(crate) fn read(input: impl Read, options: Options, take: PairSink<'_>) -> Result<Summary, Problem> {
-    let mut text = Text::new(input, options.encoding)?;
+    let (mut text, encoding) = text::decode(input, options.encoding)?;
     let (mut head, mut summary) = (Vec::new(), Summary::default());
-    if let Some(named) = options.encoding.filter(|named| *named != text.encoding()) {
+    if let Some(named) = options.encoding.filter(|named| *named != encoding) {
         summary.warnings.push(format!(
             "the file is read as {} instead of {}, because it begins with a byte order mark",
-            text.encoding().name(),
+            encoding.name(),
             named.name()
         ));
     }
@@ -164,13 +152,7 @@ pub(crate) fn read(input: impl Read, options: Options, take: PairSink<'_>) -> Re
     let input = io::Cursor::new(head).chain(text);
     summary.format = Some(match syntax {
         Syntax::Nested(format) => {
-            let mut bytes = Vec::new();
-            // The last character of a file that is too large may be cut.
-            input
-                .take(nested::FILE_BYTES_MAX as u64 + 4)
-                .read_to_end(&mut bytes)
-                .map_err(|cause| Problem::of_io(1, cause))?;
-            nested::read(utf8(&bytes), format, options.flatten, take, &mut summary.warnings)?;
+            nested::read(input, format, options.flatten, take, &mut summary.warnings)?;
             format
         }
         Syntax::Properties => {
@@ -180,7 +162,7 @@ pub(crate) fn read(input: impl Read, options: Options, take: PairSink<'_>) -> Re
             })?;
             FileFormat::Properties
         }
-        Syntax::Json => read_json(BufReader::new(BoundedStrings::new(input)), &options, take, &mut summary)?,
+        Syntax::Json => read_json(input, &options, take, &mut summary)?,
         Syntax::Csv { delimiter } => {
             csv::read(input, delimiter, &options.columns, take, &mut summary)?;
             FileFormat::Csv
@@ -223,13 +205,13 @@ fn read_json(
         let start = text.len();
         line += 1;
         let read = ndjson::read_line(&mut input, &mut text, line)?;
-        if read == 0 || !utf8(&text[start..]).trim().is_empty() {
+        if read == 0 || !text::utf8(&text[start..], line)?.trim().is_empty() {
             break;
         }
     }
     let is_ndjson = match options.format {
         Some(format) => format == FileFormat::Ndjson,
-        None => ndjson::is_first_line(utf8(&text).trim(), &mut summary.warnings),
+        None => ndjson::is_first_line(text::utf8(&text, 1)?.trim(), &mut summary.warnings),
     };
     if is_ndjson {
         ndjson::read(text, line, input, take, &mut summary.ignored)?;
@@ -282,20 +264,14 @@ fn read_all(mut input: impl BufRead, mut text: Vec<u8>, line_bytes_max: u64) -> 
             return Err(Problem::new(1, cause).with_next(next));
         };
         let read = read_line(&mut input, &mut text, bytes_left.min(line_bytes_max) + 1);
-        match read.map_err(|cause| Problem::of_io(line, cause))? as u64 {
+        match read.map_err(|cause| Problem::of_io(line, &cause))? as u64 {
             0 => break,
             bytes if bytes > line_bytes_max => return Err(Problem::too_long(line, "the line")),
             _ => {}
         }
     }
-    Ok(String::from_utf8(text).expect("the decoder produces valid UTF-8"))
-}
-
-/// Converts bytes from [`Text`] to a string. If a size limit has truncated the last character, that
-/// character is omitted.
-fn utf8(text: &[u8]) -> &str {
-    let valid = std::str::from_utf8(text).map_or_else(|error| error.valid_up_to(), str::len);
-    std::str::from_utf8(&text[..valid]).expect("the bytes before the first error are valid UTF-8")
+    text::utf8(&text, 1)?;
+    Ok(String::from_utf8(text).expect("the text has been checked"))
 }
 
 /// Returns a short, printable excerpt for an error message.

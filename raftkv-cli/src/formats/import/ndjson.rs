@@ -7,7 +7,8 @@
 
 use super::json_document::Object;
 use super::pair::Pair;
-use super::{PairSink, Problem, WHOLE_FILE_BYTES_MAX, consul, etcd, json, utf8};
+use super::text::utf8;
+use super::{PairSink, Problem, WHOLE_FILE_BYTES_MAX, consul, etcd, json};
 use std::collections::BTreeSet;
 use std::io::BufRead;
 
@@ -33,7 +34,7 @@ pub(super) fn is_first_line(line: &str, warnings: &mut Vec<String>) -> bool {
 /// Appends line `number` to `text`, and returns its length.
 pub(super) fn read_line(input: &mut impl BufRead, text: &mut Vec<u8>, number: u64) -> Result<usize, Problem> {
     let read =
-        super::read_line(input, text, WHOLE_FILE_BYTES_MAX + 1).map_err(|cause| Problem::of_io(number, cause))?;
+        super::read_line(input, text, WHOLE_FILE_BYTES_MAX + 1).map_err(|cause| Problem::of_io(number, &cause))?;
     if read as u64 > WHOLE_FILE_BYTES_MAX {
         return Err(Problem::new(number, format!("the line is longer than {WHOLE_FILE_BYTES_MAX} bytes"))
             .with_next("write one key-value pair on each line"));
@@ -51,7 +52,7 @@ pub(super) fn read(
     ignored: &mut BTreeSet<String>,
 ) -> Result<(), Problem> {
     while !line.is_empty() {
-        let text = utf8(&line).trim();
+        let text = utf8(&line, number)?.trim();
         if !text.is_empty() && !take(number, pair(text, ignored).map_err(|problem| Problem::new(number, problem))?) {
             break;
         }

@@ -7,6 +7,14 @@ use protocol::formats::{Parts, write_line};
 
 type Pairs = Vec<(u64, String, String)>;
 
+fn utf8(bytes: &[u8]) -> &str {
+    str::from_utf8(bytes).unwrap()
+}
+
+fn utf16(text: &str) -> Vec<u8> {
+    text.encode_utf16().flat_map(u16::to_le_bytes).collect()
+}
+
 /// Returns the key-value pairs with their line numbers, and the ignored names or the error.
 fn read_bytes(bytes: &[u8]) -> (Pairs, Result<Vec<String>, Problem>) {
     let mut pairs = Vec::new();
@@ -97,11 +105,9 @@ fn every_form_says_the_same() {
 fn files_read_the_same_however_they_were_saved() {
     for format in [NDJSON, OBJECT, CSV, ENV, CONSUL, ETCD] {
         let lines = format.replace('\n', "\r\n");
-        let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>();
         for (how, bytes) in [
             ("with a byte order mark", format!("\u{feff}{format}").into_bytes()),
             ("in UTF-16", utf16(&format!("\u{feff}{format}"))),
-            ("in UTF-16 without a mark", utf16(format)),
             ("with blank lines around it", format!("\n  \n{format}\n \n").into_bytes()),
             ("without a last line end", format.trim_end().as_bytes().to_vec()),
             ("with the line ends of Windows", lines.into_bytes()),
@@ -112,6 +118,73 @@ fn files_read_the_same_however_they_were_saved() {
             assert_eq!(pairs, colors(), "{how}: {format}");
         }
     }
+}
+
+/// Returns the last value of a file.
+fn decoded(bytes: &[u8], name: &str, encoding: Option<&str>) -> Result<String, Problem> {
+    let encoding = encoding.map(|name| Encoding::for_label(name.as_bytes()).unwrap());
+    let options = Options { encoding, extension: FileFormat::of_path(name.as_ref()), ..Options::default() };
+    let mut value = String::new();
+    read(bytes, options, &mut |_, pair| {
+        utf8(&pair.value).clone_into(&mut value);
+        true
+    })?;
+    Ok(value)
+}
+
+#[test]
+fn no_format_guesses_an_encoding_or_replaces_a_byte() {
+    for (name, first, last) in [
+        ("a.csv", "key,value\n", "b,gr?n"),
+        ("a.env", "a=1\n", "b=gr?n"),
+        ("a.properties", "a=1\n", "b=gr?n"),
+        ("a.yaml", "a: 1\n", "b: gr?n"),
+        ("a.toml", "a=1\n", "b='gr?n'"),
+        ("a.json", "{\n", "\"b\":\"gr?n\"}"),
+        ("a.ndjson", "{\"key\":\"a\",\"value\":1}\n", "{\"key\":\"b\",\"value\":\"gr?n\"}"),
+    ] {
+        // The second position is beyond the lines from which the format is detected.
+        for line in [2, 10_000] {
+            let text = format!("{first}{}{last}", "\n".repeat(line - 2));
+            let with = |bytes: &[u8]| text.split('?').map(str::as_bytes).collect::<Vec<_>>().join(bytes);
+            let green = text.replace('?', "ü");
+            let marked = format!("\u{feff}{green}");
+            for (bytes, encoding) in [
+                (with(b"\xfc"), Some("cp1252")),
+                (utf16(&green), Some("utf-16le")),
+                (utf16(&marked), Some("cp1252")),
+                (marked.clone().into_bytes(), Some("cp1252")),
+            ] {
+                assert_eq!(decoded(&bytes, name, encoding).unwrap(), "grün", "{name} {encoding:?}");
+            }
+            assert_eq!(decoded(&with("\u{fffd}".as_bytes()), name, None).unwrap(), "gr\u{fffd}n", "{name}");
+            let half = marked.encode_utf16().flat_map(|unit| if unit == 0xfc { 0xd800 } else { unit }.to_le_bytes());
+            for (bytes, encoding) in [
+                (with(b"\xfc"), None),
+                (with(b"\xfc"), Some("utf-8")),
+                (with(b"\xff"), Some("shift_jis")),
+                (half.collect(), None),
+            ] {
+                let problem = decoded(&bytes, name, encoding).unwrap_err();
+                assert!(problem.line == line as u64 && problem.cause.contains("gr` is not valid"), "{name}: {problem}");
+            }
+            assert!(decoded(&utf16(&green), name, None).unwrap_err().next.unwrap().contains("--encoding utf-16le"));
+        }
+    }
+    assert!(decoded(b"a=\xc3", "a.env", None).is_err() && decoded(b"\xff\xfea\0=\0b", "a.env", None).is_err());
+}
+
+#[test]
+fn a_signature_is_recognized_across_two_reads() {
+    let problem = read_named("-", None, b"\x28\xb5".chain(&b"\x2f\xfd\x04"[..])).unwrap_err();
+    assert!(problem.cause.contains("zstd") && problem.next.unwrap().starts_with("zstd -dc"));
+}
+
+#[test]
+fn an_oversized_json_string_is_rejected() {
+    let value = io::repeat(b'x').take(TEXT_BYTES_MAX + 1);
+    let problem = read_named("-", None, b"{\n\"a\":\"".chain(value).chain(&b"\"}"[..])).unwrap_err();
+    assert!(problem.line == 2 && problem.cause.contains("the value of `a` is longer than"), "{problem}");
 }
 
 #[test]
@@ -240,6 +313,8 @@ fn ordinary_files_are_read_as_they_are_meant() {
         ("a.csv", "[draft 2] settings\nkey,value\nb,2\n", &["b=2"]),
         ("a.csv", "{\"key\":\"a\",\"value\":\"1\"}\n", &["a=1"]),
         ("-", "key,value\nscreen,27\" monitor\ncolor,red\n", &["screen=27\" monitor", "color=red"]),
+        ("-", "key,value\n \na,  1 \nb,\"2 \"  \nc,\"\"\"\"", &["a=  1 ", "b=2 ", "c=\""]),
+        ("-", "key\tvalue\tnote\na\t\tx\n", &["a="]),
         ("-", "\"key\", \"value\"\na, \" x, y\" \nb, \"\"\n", &["a= x, y", "b="]),
     ] {
         assert_eq!(read_named(name, None, text.as_bytes()).expect(text).0, wanted, "{name}: {text}");
@@ -264,6 +339,10 @@ fn a_file_with_two_readings_is_rejected() {
         ("-", r#"[{"key":"a","flags":0,"value":""},{"key":"b","val":"x"}]"#, 1, "`b` has no field `value`"),
         ("-", "{\"header\":{}}\n{\"a\":\"1\"}\n", 2, "not an etcd response"),
         ("-", "key,value\na,\"Big\" screen\n", 2, "text follows the closing quote"),
+        ("-", "key,value\na,\"1\nb,\"2\"\n", 2, "text follows the closing quote"),
+        ("-", "key,value\r\n \r\n\r\na,\"1\"\"", 4, "never closed"),
+        ("-", "key,value\ra,\"1\r\n2\"\r\nb,\"", 4, "never closed"),
+        ("-", "key,value\n\n a,1", 3, "begins or ends with whitespace"),
         ("-", "key,value\na, \"x\"\n", 2, "whitespace precedes a quote"),
         ("-", "key,value\ra,1\rKey,Value\r", 3, "repeats the header"),
     ] {
@@ -399,7 +478,7 @@ fn oversized_input_is_rejected_as_soon_as_it_passes_the_limit() {
     for (start, filler, bytes_max, wanted) in [
         ("key,value\na,", b'x', TEXT_BYTES_MAX, "the row is longer than"),
         ("key,value\na,", b',', 0, "more than 16384 fields"),
-        ("{\"key\":\"a\",\"value\":\"", b'x', TEXT_BYTES_MAX, "a string is longer than"),
+        ("key,value\na,", b' ', TEXT_BYTES_MAX, "the row is longer than"),
         ("A=", b'x', TEXT_BYTES_MAX, "the line is longer than"),
         ("", b'x', 0, "not in a format"),
     ] {

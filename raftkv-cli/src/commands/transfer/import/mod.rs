@@ -61,9 +61,9 @@ const STDIN_ARGUMENT: StdinArgument =
 ///
 /// Detects the format of the file: NDJSON as `export` and `scan -o json` write it, JSON, CSV with a
 /// header, .env, and the exports of Consul and etcd. YAML, TOML and Java properties are recognized by
-/// their extension. The encoding is UTF-8 or UTF-16, unless --encoding names another encoding. If a
-/// key occurs several times, the last value wins. With --prefix, the other keys of the file are
-/// skipped. An import from a file never deletes a key.
+/// their extension. The encoding is UTF-8, unless a byte order mark or --encoding names another
+/// encoding. If a key occurs several times, the last value wins. With --prefix, the other keys of the
+/// file are skipped. An import from a file never deletes a key.
 ///
 /// With --flatten, the sections and lists of JSON, YAML and TOML become folders, as in db/host and
 /// servers/0. Values stay as they are written, so 007, 1.10, no and null do not change. Such a file
@@ -127,7 +127,7 @@ pub(crate) struct ImportArguments {
     /// never released
     #[arg(long)]
     pub(crate) leased: bool,
-    /// The encoding of the file, such as windows-1252 or shift_jis, unless it has a byte order mark
+    /// The encoding of the file, such as windows-1252 or utf-16le, unless it has a byte order mark
     #[arg(long, value_name = "NAME", value_parser = encoding)]
     pub(crate) encoding: Option<&'static Encoding>,
     /// The format of the file [default: detected]

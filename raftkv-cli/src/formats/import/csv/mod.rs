@@ -64,9 +64,9 @@ pub(super) struct HeaderPosition {
 }
 
 /// Looks for a header in the first rows of a file.
-pub(super) fn find_header(head: &[u8], columns: &Columns) -> Option<HeaderPosition> {
+pub(super) fn find_header(head: &str, columns: &Columns) -> Option<HeaderPosition> {
     let with_delimiter = |delimiter: u8| {
-        let mut rows = Rows::new(head, delimiter);
+        let mut rows = Rows::new(head.as_bytes(), delimiter);
         let rows = std::iter::from_fn(|| rows.read().ok().flatten());
         let header =
             rows.filter(|row| !row.is_blank()).take(HEADER_LINES).find(|row| Header::of(row, columns).is_some())?;

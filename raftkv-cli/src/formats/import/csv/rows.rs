@@ -1,10 +1,12 @@
-//! Splits CSV into rows and cells (RFC 4180).
+//! Reads the rows of a CSV file (RFC 4180) with `csv-core`.
 //!
-//! A quote has a meaning only at the beginning of a cell, so `27" monitor` is plain text. Common CSV
-//! parsers silently repair an unclosed quote or text after a closing quote, and they collect a cell
-//! of any size. This reader reports all three cases, because each repair changes a value.
+//! A quote has a meaning only at the beginning of a cell, so `27" monitor` is plain text. The library never fails: it
+//! repairs an unclosed quote and text after a closing quote. Each repair changes a value, so a quoted cell must equal
+//! the text from which it was read.
 
+use crate::formats::import::text::{line_breaks, utf8};
 use crate::formats::import::{Problem, TEXT_BYTES_MAX};
+use csv_core::{ReadFieldResult, Reader, ReaderBuilder};
 use std::io::BufRead;
 
 /// The maximum number of cells in a row, which is the width of a spreadsheet.
@@ -35,142 +37,108 @@ impl Row {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
-    /// The cell has only whitespace so far.
-    Start,
-    Unquoted,
-    Quoted,
-    /// After a quote inside quotes, which either closes them or is the first half of `""`.
-    AfterQuote,
-    /// In whitespace after the closing quote.
-    Closed,
-}
-
 /// The rows of a file. Lines end with LF, CRLF or CR.
 pub(super) struct Rows<R> {
     input: R,
+    parser: Reader,
     delimiter: u8,
     pub(super) dialect: Dialect,
+    /// The current row as the file has it, after the line break that precedes it.
+    written: Vec<u8>,
+    /// The line in which `written` begins.
     line: u64,
-    is_after_return: bool,
+    /// The size of the current row, without the quotes that enclose or escape.
+    bytes: usize,
 }
 
 impl<R: BufRead> Rows<R> {
     pub(super) fn new(input: R, delimiter: u8) -> Rows<R> {
-        Rows { input, delimiter, dialect: Dialect::Title, line: 1, is_after_return: false }
+        let parser = ReaderBuilder::new().delimiter(delimiter).build();
+        Rows { input, parser, delimiter, dialect: Dialect::Title, written: Vec::new(), line: 1, bytes: 0 }
     }
 
-    /// Returns the next row, or `None` at the end of the input.
+    /// Returns the next row that is not empty, or `None` at the end of the input.
     pub(super) fn read(&mut self) -> Result<Option<Row>, Problem> {
-        let row = Row { line: self.line, cells: Vec::new() };
-        let mut partial = PartialRow { row, cell: Vec::new(), state: State::Start, bytes: 0 };
+        self.line += line_breaks(self.written.drain(..self.written.len().saturating_sub(1)).as_slice());
+        self.bytes = 0;
+        let skipped = self.skip(b" \t\r\n")?;
+        let mut padding = skipped.rsplit(['\r', '\n']).next().unwrap_or_default().to_owned();
+        let mut row = Row { line: self.line + line_breaks(&self.written), cells: Vec::new() };
+        while let Some((cell, is_last)) = self.read_cell(&padding, row.line)? {
+            row.cells.push(cell);
+            if is_last {
+                return utf8(&self.written, self.line).map(|_| Some(row));
+            }
+            if row.cells.len() == CELLS_MAX {
+                return Err(Problem::new(row.line, format!("the row has more than {CELLS_MAX} fields"))
+                    .with_next("quotes around a value that contains the delimiter"));
+            }
+            padding = self.skip(b" \t")?;
+        }
+        Ok(None)
+    }
+
+    /// Consumes and returns whitespace, after which the library would not recognize a quote.
+    fn skip(&mut self, blanks: &[u8]) -> Result<String, Problem> {
+        let start = self.written.len();
+        while self.bytes as u64 <= TEXT_BYTES_MAX {
+            let input = self.input.fill_buf().map_err(|cause| Problem::of_io(self.line, &cause))?;
+            let Some(&byte) = input.first().filter(|it| blanks.contains(it) && **it != self.delimiter) else { break };
+            self.written.push(byte);
+            self.bytes += 1;
+            self.input.consume(1);
+        }
+        Ok(String::from_utf8_lossy(&self.written[start..]).into_owned())
+    }
+
+    /// Returns a cell, and whether it ends its row.
+    fn read_cell(&mut self, padding: &str, line: u64) -> Result<Option<(String, bool)>, Problem> {
+        let start = self.written.len();
+        let mut cell = Vec::new();
+        let mut buffer = [0; 256];
         loop {
-            let buffer = self.input.fill_buf().map_err(|cause| Problem::of_io(self.line, cause))?;
-            if buffer.is_empty() {
-                return partial.finish_at_end(self.dialect);
+            let input = self.input.fill_buf().map_err(|cause| Problem::of_io(line, &cause))?;
+            let (result, read, wrote) = self.parser.read_field(input, &mut buffer);
+            self.written.extend_from_slice(&input[..read]);
+            self.input.consume(read);
+            cell.extend_from_slice(&buffer[..wrote]);
+            self.bytes += wrote;
+            let written = &self.written[start..];
+            if self.bytes as u64 > TEXT_BYTES_MAX {
+                let problem = Problem::too_long(line, "the row");
+                return Err(if written.starts_with(b"\"") { problem.with_next("close the quote") } else { problem });
             }
-            let (mut consumed, mut is_complete) = (0, false);
-            for &byte in buffer {
-                consumed += 1;
-                let continues_line_end = byte == b'\n' && self.is_after_return;
-                self.is_after_return = byte == b'\r';
-                self.line += u64::from(matches!(byte, b'\r' | b'\n') && !continues_line_end);
-                if continues_line_end && partial.state != State::Quoted {
-                    continue;
-                }
-                is_complete = partial.push(byte, self.delimiter, self.dialect)?;
-                if is_complete {
-                    break;
-                }
-            }
-            self.input.consume(consumed);
-            if is_complete {
-                return Ok(Some(partial.row));
+            if let ReadFieldResult::Field { record_end } = result {
+                // The last byte is a delimiter or a line break, unless the input has ended.
+                let written = String::from_utf8_lossy(&written[..written.len() - read.min(1)]);
+                let text = self.dialect.check(padding, &written, &String::from_utf8_lossy(&cell));
+                let text = text.map_err(|cause| Problem::new(line, cause).with_next(QUOTING))?;
+                return Ok(Some((text, record_end)));
+            } else if result == ReadFieldResult::End {
+                return Ok(None);
             }
         }
     }
 }
 
-struct PartialRow {
-    row: Row,
-    cell: Vec<u8>,
-    state: State,
-    /// The size of the row so far, without the quotes that enclose or escape.
-    bytes: u64,
-}
-
-impl PartialRow {
-    /// Adds a byte, and returns whether it completes the row.
-    fn push(&mut self, byte: u8, delimiter: u8, dialect: Dialect) -> Result<bool, Problem> {
-        let is_blank = matches!(byte, b' ' | b'\t');
-        self.state = match (self.state, byte) {
-            (State::Quoted, b'"') => {
-                self.state = State::AfterQuote;
-                return Ok(false);
-            }
-            (State::Quoted, _) | (State::AfterQuote, b'"') => self.keep(byte, State::Quoted),
-            (_, b'\r' | b'\n') => return self.end_cell(dialect).map(|()| true),
-            _ if byte == delimiter => self.end_cell(dialect).map(|()| State::Start)?,
-            (State::Start, b'"') => self.open_quotes(dialect)?,
-            (State::Start, _) if is_blank => self.keep(byte, State::Start),
-            (State::Start | State::Unquoted, _) => self.keep(byte, State::Unquoted),
-            (State::AfterQuote | State::Closed, _) if is_blank => State::Closed,
-            (State::AfterQuote | State::Closed, _) if dialect == Dialect::Title => self.keep(byte, State::Unquoted),
-            (State::AfterQuote | State::Closed, _) => {
-                return Err(Problem::new(self.row.line, "text follows the closing quote of a field").with_next(QUOTING));
-            }
+impl Dialect {
+    /// Returns the text of a cell that the library has read from `written`.
+    fn check(self, padding: &str, written: &str, cell: &str) -> Result<String, &'static str> {
+        let Some(written) = written.strip_prefix('"') else {
+            return Ok(if self == Dialect::Padded { cell.trim().to_owned() } else { [padding, cell].concat() });
         };
-        self.bytes += 1;
-        if self.bytes > TEXT_BYTES_MAX {
-            let problem = Problem::too_long(self.row.line, "the row");
-            return Err(if self.state == State::Quoted { problem.with_next("close the quote") } else { problem });
-        }
-        Ok(false)
-    }
-
-    fn keep(&mut self, byte: u8, state: State) -> State {
-        self.cell.push(byte);
-        state
-    }
-
-    fn open_quotes(&mut self, dialect: Dialect) -> Result<State, Problem> {
-        match dialect {
-            Dialect::Exact if !self.cell.is_empty() => {
-                let cause = "whitespace precedes a quote, so the quotes may or may not be part of the value";
-                return Err(
-                    Problem::new(self.row.line, cause).with_next(format!("remove the whitespace, or {QUOTING}"))
-                );
-            }
-            Dialect::Padded => self.cell.clear(),
+        let escaped = |text: &str| text.replace('"', "\"\"");
+        let closed = written.trim_end_matches([' ', '\t']);
+        let text = cell.strip_suffix(&written[closed.len()..]).unwrap_or(cell);
+        match self {
+            _ if written == escaped(cell) => Err("a quoted field begins here and is never closed"),
             // The whitespace in a header shows whether the file is padded.
-            Dialect::Exact | Dialect::Title => {}
+            Dialect::Title => Ok([padding, text].concat()),
+            _ if closed != escaped(text) + "\"" => Err("text follows the closing quote of a field"),
+            Dialect::Exact if !padding.is_empty() => {
+                Err("whitespace precedes a quote, so the quotes may or may not be part of the value")
+            }
+            Dialect::Exact | Dialect::Padded => Ok(text.to_owned()),
         }
-        Ok(State::Quoted)
-    }
-
-    fn end_cell(&mut self, dialect: Dialect) -> Result<(), Problem> {
-        if self.row.cells.len() == CELLS_MAX {
-            return Err(Problem::new(self.row.line, format!("the row has more than {CELLS_MAX} fields"))
-                .with_next("quotes around a value that contains the delimiter"));
-        }
-        // The first lines of a file, in which the header is sought, may end inside a character.
-        let text = String::from_utf8(std::mem::take(&mut self.cell))
-            .unwrap_or_else(|cut| String::from_utf8_lossy(cut.as_bytes()).into_owned());
-        let is_trimmed = dialect == Dialect::Padded && matches!(self.state, State::Start | State::Unquoted);
-        self.row.cells.push(if is_trimmed { text.trim().to_owned() } else { text });
-        Ok(())
-    }
-
-    fn finish_at_end(mut self, dialect: Dialect) -> Result<Option<Row>, Problem> {
-        if self.state == State::Quoted {
-            let cause = "a quoted field begins here and is never closed";
-            return Err(Problem::new(self.row.line, cause).with_next(QUOTING));
-        }
-        if self.bytes == 0 {
-            return Ok(None);
-        }
-        self.end_cell(dialect)?;
-        Ok(Some(self.row))
     }
 }

@@ -7,7 +7,8 @@
 //! PATTERN='$5 "as is"'
 //! ```
 //!
-//! [`value`] has the rules for values.
+//! [`value`] has the rules for values. `context add` and `migrate` use the same [`Reader`] to pick their variables from
+//! a script.
 
 mod value;
 mod variables;
@@ -17,7 +18,7 @@ pub(crate) use variables::VariableMode;
 use super::pair::Pair;
 use super::{PairSink, Problem, TEXT_BYTES_MAX, excerpt};
 use std::borrow::Cow;
-use value::Guess;
+use value::{Guess, Value};
 use variables::Variables;
 
 /// Returns whether a trimmed line is `KEY=VALUE`.
@@ -40,10 +41,64 @@ fn is_name(name: &str) -> bool {
     !name.is_empty() && name.chars().all(|character| character.is_alphanumeric() || "_-./:@".contains(character))
 }
 
-pub(super) fn name_and_rest(line: &str) -> Option<(&str, &str)> {
+/// Splits a trimmed line at the `=` of its assignment.
+pub(crate) fn name_and_rest(line: &str) -> Option<(&str, &str)> {
     let line = line.strip_prefix("export ").unwrap_or(line);
     let (name, rest) = line.split_once('=')?;
     is_name(name.trim()).then_some((name.trim(), rest))
+}
+
+/// Goes through an environment file. The caller decides for each line whether to read it or to skip it.
+pub(crate) struct Reader<'a> {
+    rest: &'a str,
+    /// The number of the first line of `rest`.
+    pub(crate) line: u64,
+    pub(crate) variables: Variables,
+}
+
+impl<'a> Reader<'a> {
+    pub(crate) fn new(text: &'a str, mode: Option<VariableMode>) -> Reader<'a> {
+        Reader { rest: text, line: 1, variables: Variables::new(mode) }
+    }
+
+    /// Moves to the next line that is neither blank nor a comment, and returns it trimmed.
+    pub(crate) fn peek(&mut self) -> Option<&'a str> {
+        loop {
+            self.skip(self.rest.len() - self.rest.trim_start().len());
+            let line = self.rest.lines().next()?.trim_end();
+            if !line.starts_with('#') {
+                return Some(line);
+            }
+            self.skip(line.len());
+        }
+    }
+
+    /// Returns the current line with the lines on which a backslash continues it.
+    pub(crate) fn continued_line(&self) -> &'a str {
+        let mut lines = self.rest.match_indices('\n').map(|(end, _)| &self.rest[..end]);
+        lines.find(|lines| !lines.ends_with('\\')).unwrap_or(self.rest)
+    }
+
+    pub(crate) fn skip(&mut self, bytes: usize) {
+        let (skipped, rest) = self.rest.split_at(bytes);
+        self.line += skipped.matches('\n').count() as u64;
+        self.rest = rest;
+    }
+
+    /// Reads the assignment that begins in the current line.
+    pub(crate) fn assignment(&mut self) -> Result<(&'a str, Value), Problem> {
+        let line = self.peek().unwrap_or_default();
+        let name = name_of(line, self.line)?;
+        let start = line.find('=').expect("the line has an equals sign after the name") + 1;
+        let value = value::read(&self.rest[start..], name, line.starts_with("export "), &self.variables);
+        let value = value.map_err(|error| error.problem(self.line, name))?;
+        if value.text.len() as u64 > TEXT_BYTES_MAX {
+            return Err(Problem::too_long(self.line, "the value"));
+        }
+        self.variables.assign(name, &value.text);
+        self.skip(start + value.length);
+        Ok((name, value))
+    }
 }
 
 /// Passes the key-value pairs of a file to `take`.
@@ -55,35 +110,18 @@ pub(super) fn read(
 ) -> Result<(), Problem> {
     // Old Mac files end their lines with a carriage return alone.
     let text = if text.contains('\n') { Cow::Borrowed(text) } else { Cow::Owned(text.replace('\r', "\n")) };
-    let (mut rest, mut number) = (&*text, 1);
-    let mut variables = Variables::new(mode);
+    let mut reader = Reader::new(&text, mode);
     let mut reported: Vec<Guess> = Vec::new();
-    while !rest.is_empty() {
-        let (line, after) = rest.split_once('\n').unwrap_or((rest, ""));
-        let line = line.trim();
-        if line.is_empty() || line.starts_with('#') {
-            (rest, number) = (after, number + 1);
-            continue;
-        }
-        let name = name_of(line, number)?;
-        let start = rest.find('=').expect("the line has an equals sign after the name") + 1;
-        let value = value::read(&rest[start..], name, line.starts_with("export "), &variables);
-        let value = value.map_err(|error| error.problem(number, name))?;
-        if value.text.len() as u64 > TEXT_BYTES_MAX {
-            return Err(Problem::too_long(number, "the value"));
-        }
+    while reader.peek().is_some() {
+        let number = reader.line;
+        let (name, value) = reader.assignment()?;
         if let Some(guess) = value.guess.filter(|guess| !reported.contains(guess)) {
             warnings.push(format!("line {number}: {}", guess.describe(name)));
             reported.push(guess);
         }
-        variables.assign(name, &value.text);
-        let pair = Pair::new(name.to_owned(), value.text).map_err(|problem| Problem::new(number, problem))?;
-        if !take(number, pair) {
+        if !take(number, Pair::new(name.to_owned(), value.text).map_err(|problem| Problem::new(number, problem))?) {
             break;
         }
-        let (assignment, after) = rest.split_at(start + value.length);
-        number += assignment.bytes().filter(|byte| *byte == b'\n').count() as u64;
-        rest = after;
     }
     Ok(())
 }

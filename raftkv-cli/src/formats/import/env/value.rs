@@ -16,8 +16,8 @@ use super::variables::Variables;
 use crate::formats::import::{Problem, excerpt};
 
 /// A value, and where it ends.
-pub(super) struct Value {
-    pub(super) text: String,
+pub(crate) struct Value {
+    pub(crate) text: String,
     /// The length of the input up to the next assignment or comment.
     pub(super) length: usize,
     pub(super) guess: Option<Guess>,

@@ -14,7 +14,7 @@ pub(crate) enum VariableMode {
 }
 
 /// The variables that the earlier lines of a file have assigned.
-pub(super) struct Variables {
+pub(crate) struct Variables {
     mode: Option<VariableMode>,
     assigned: HashMap<String, String>,
     /// Each line could double the size of a value, so all expansions share one limit.
@@ -28,8 +28,13 @@ impl Variables {
 
     pub(super) fn assign(&mut self, name: &str, value: &str) {
         if self.mode == Some(VariableMode::Expand) {
-            self.assigned.insert(name.to_owned(), value.to_owned());
+            self.define(name, value);
         }
+    }
+
+    /// Sets a variable that is expanded even without a mode.
+    pub(crate) fn define(&mut self, name: &str, value: &str) {
+        self.assigned.insert(name.to_owned(), value.to_owned());
     }
 
     /// Replaces every reference in a text that has no escapes.
@@ -56,10 +61,11 @@ impl Variables {
             result.push('$');
             return Ok(1);
         }
-        if self.mode.is_none() {
+        let reference = parse_reference(rest);
+        if self.mode.is_none() && !reference.is_some_and(|(name, ..)| self.assigned.contains_key(name)) {
             return Err(ValueError::Variable(shown()));
         }
-        let (name, default, length) = parse_reference(rest).ok_or_else(|| ValueError::Unexpandable(shown()))?;
+        let (name, default, length) = reference.ok_or_else(|| ValueError::Unexpandable(shown()))?;
         let value = self.assigned.get(name).cloned().or_else(|| std::env::var(name).ok());
         let value = match default {
             Some(default) => value.filter(|value| !value.is_empty()).unwrap_or_else(|| default.to_owned()),

@@ -13,12 +13,14 @@ mod toml;
 mod yaml;
 
 use super::pair::Pair;
+use super::text::utf8;
 use super::{FileFormat, PairSink, Problem, WHOLE_FILE_BYTES_MAX, excerpt};
 use std::collections::HashSet;
+use std::io::Read;
 use std::rc::Rc;
 
 /// These files are parsed into a tree, which needs many times their size.
-pub(super) const FILE_BYTES_MAX: usize = 4 << 20;
+const FILE_BYTES_MAX: usize = 4 << 20;
 const DEPTH_MAX: usize = 64;
 /// A file of the largest size has fewer values than this, unless its aliases repeat them.
 const VALUES_MAX: usize = FILE_BYTES_MAX / 2;
@@ -66,18 +68,20 @@ fn check_depth(depth: usize, line: u64) -> Result<(), Problem> {
 
 /// Passes the values of a JSON, YAML or TOML file to `take`, but none of them if the file has an error.
 pub(super) fn read(
-    text: &str,
+    input: impl Read,
     format: FileFormat,
     flatten: bool,
     take: PairSink<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<(), Problem> {
-    if text.len() > FILE_BYTES_MAX {
+    let mut bytes = Vec::new();
+    input.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes).map_err(|cause| Problem::of_io(1, &cause))?;
+    if bytes.len() > FILE_BYTES_MAX {
         let cause = format!("a file with sections is limited to {FILE_BYTES_MAX} bytes");
         return Err(Problem::new(1, cause).with_next("use NDJSON or CSV, which have no size limit, or split the file"));
     }
     // Editors count a carriage return alone as a line break too.
-    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let text = utf8(&bytes, 1)?.replace("\r\n", "\n").replace('\r', "\n");
     let root = if format == FileFormat::Yaml {
         yaml::parse(&text, warnings)?
     } else if format == FileFormat::Toml {

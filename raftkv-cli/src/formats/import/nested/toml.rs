@@ -28,7 +28,7 @@ pub(super) fn parse(text: &str) -> Result<Rc<Node>, Problem> {
     };
     let table = thread::scope(|scope| {
         let parser = thread::Builder::new().stack_size(PARSER_STACK_BYTES).spawn_scoped(scope, parse);
-        parser.map_err(|cause| Problem::of_io(1, cause))?.join().expect("the parser does not panic")
+        parser.map_err(|cause| Problem::of_io(1, &cause))?.join().expect("the parser does not panic")
     })?;
     file.table(table.get_ref(), 1)
 }

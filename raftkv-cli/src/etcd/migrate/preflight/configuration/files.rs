@@ -3,18 +3,15 @@
 use super::{Values, flag_of, parse_flags};
 use crate::etcd::format_names;
 use crate::failure::Failure;
-use crate::process::source::encoding_of;
+use crate::formats::import::env::{Reader, name_and_rest};
+use crate::formats::import::{self, FileFormat, Options, Problem, VariableMode};
 use encoding_rs::UTF_8;
-use saphyr_parser::{Event, Parser};
-use std::collections::BTreeMap;
 use std::path::Path;
 
 /// A file of etcd has at least one of these settings.
 const USUAL_SETTINGS: [&str; 5] = ["name", "data-dir", "listen-client-urls", "cert-file", "client-crl-file"];
 /// The variables from which packages take further flags for etcd's command line.
 const FLAG_VARIABLES: [&str; 3] = ["DAEMON_ARGS", "ETCD_OPTS", "ETCD_ARGS"];
-/// etcd's own settings are nested two levels deep.
-const DEPTH_MAX: usize = 16;
 
 /// One source of etcd's settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,14 +42,12 @@ impl ConfigurationFile {
         let bytes = pki::small_file::read(path).map_err(|cause| Failure::named_file(path, &cause))?;
         ConfigurationFile::parse(&bytes).map_err(|cause| {
             Failure::usage(format!("{} is not a configuration of etcd: {cause}", path.display()))
-                .with_next("give the file with etcd's ETCD_ variables, or the YAML file of its --config-file")
+                .with_next("give the file with etcd's ETCD_ variables, or the YAML file of its --config-file, in UTF-8")
         })
     }
 
     fn parse(bytes: &[u8]) -> Result<(ConfigurationFile, Vec<String>), String> {
-        let (encoding, mark_bytes) = encoding_of(bytes, None).unwrap_or((UTF_8, 0));
-        let text =
-            encoding.decode_without_bom_handling(&bytes[mark_bytes..]).0.replace("\r\n", "\n").replace('\r', "\n");
+        let text = UTF_8.decode(bytes).0.replace("\r\n", "\n").replace('\r', "\n");
         let (variables, included) = parse_variables(&text)?;
         // Packages install a file in which every variable is commented out.
         let is_comment =
@@ -60,7 +55,9 @@ impl ConfigurationFile {
         if !variables.is_empty() || !included.is_empty() || is_comment {
             return Ok((ConfigurationFile::Variables(variables), included));
         }
-        let values = parse_yaml(&text)?;
+        let values = parse_yaml(&text).map_err(|problem| {
+            format!("it has neither a variable such as ETCD_NAME nor valid settings in YAML: {problem}")
+        })?;
         match USUAL_SETTINGS.iter().any(|name| values.contains_key(*name)) {
             true => Ok((ConfigurationFile::Yaml(values), Vec::new())),
             false => Err("it has neither a variable such as ETCD_NAME nor a key such as listen-client-urls".to_owned()),
@@ -72,56 +69,37 @@ impl ConfigurationFile {
 fn parse_variables(text: &str) -> Result<(Values, Vec<String>), String> {
     let mut values = Values::new();
     let mut included = Vec::new();
-    let mut lines = text.lines().map(str::trim).zip(1..);
-    while let Some((line, number)) = lines.next() {
-        if line.starts_with(['#', ';']) {
+    let mut reader = Reader::new(text, Some(VariableMode::Keep));
+    while let Some(line) = reader.peek() {
+        let commands = line.split([';', '&']).map(str::trim).filter(|_| !line.starts_with(';'));
+        included.extend(commands.filter_map(|it| it.strip_prefix(". ").or(it.strip_prefix("source "))).map(Into::into));
+        let Some((name, _)) = name_and_rest(line) else {
+            reader.skip(line.len());
             continue;
-        }
-        let sourced =
-            line.split([';', '&']).filter_map(|it| it.trim().strip_prefix(". ").or(it.trim().strip_prefix("source ")));
-        included.extend(sourced.map(|path| path.trim().to_owned()));
-        let Some((name, start)) = line.strip_prefix("export ").unwrap_or(line).split_once('=') else { continue };
-        let name = name.trim();
-        let is_variable = name.starts_with("ETCD_") && !name.contains([' ', ':']) || FLAG_VARIABLES.contains(&name);
-        let has_later_variable = !name.contains(':') && start.contains(" ETCD_");
-        if !is_variable && !has_later_variable && !["Environment", "EnvironmentFile"].contains(&name) {
-            continue;
-        }
-        let unclosed = || format!("line {number} has a quote that is not closed");
-        let mut value = start.to_owned();
-        // A value continues after a backslash, and up to its closing quote.
-        if let Some(quote) = start.trim_start().chars().next().filter(|it| ['"', '\''].contains(it))
-            && start.matches(quote).count() == 1
-        {
-            loop {
-                let (next, _) = lines.next().ok_or_else(unclosed)?;
-                value.extend(["\n", next]);
-                if next.contains(quote) {
-                    break;
-                }
+        };
+        // A line of a unit or a script can assign several variables, as words of a command.
+        let command = reader.continued_line();
+        let (_, value) = command.split_once('=').expect("the line is an assignment");
+        let words =
+            shell_words::split(if name == "Environment" { value } else { command.trim_start_matches("export ") });
+        let is_assignment = |word: &String| word.starts_with("ETCD_") && word.contains('=');
+        if name == "Environment" || words.iter().flatten().skip(1).any(is_assignment) {
+            let words = words.map_err(|_| format!("line {} has a quote that is not closed", reader.line))?;
+            for (name, text) in words.iter().filter_map(|word| word.trim_end_matches(';').split_once('=')) {
+                assign(&mut values, name, text);
             }
+            reader.skip(command.len());
+        } else if name == "EnvironmentFile" || name.starts_with("ETCD_") || FLAG_VARIABLES.contains(&name) {
+            // Some values, such as the output of a command, are known only to a shell. The setting is present anyway.
+            let text = reader.assignment().map(|(_, value)| value.text).or_else(|problem| {
+                reader.skip(command.len());
+                shell_words::split(value).map(|words| words.join(" ")).map_err(|_| problem.to_string())
+            })?;
+            assign(&mut values, name, text.trim_end_matches(';'));
+            included.extend(Some(text).filter(|path| name == "EnvironmentFile" && !path.is_empty()));
+        } else {
+            reader.skip(line.len());
         }
-        while value.ends_with('\\')
-            && let Some((next, _)) = lines.next()
-        {
-            value.extend(["\n", next]);
-        }
-        let words = shell_words::split(&value).map_err(|_| unclosed())?;
-        // One line can assign several variables.
-        let (later, own): (Vec<&String>, Vec<&String>) =
-            words.iter().partition(|it| it.starts_with("ETCD_") && it.contains('='));
-        let own = own.into_iter().map(String::as_str).filter(|word| *word != "export").collect::<Vec<_>>().join(" ");
-        match name {
-            "EnvironmentFile" => included.extend((!own.is_empty()).then_some(own)),
-            "Environment" => {
-                words
-                    .iter()
-                    .filter_map(|it| it.split_once('='))
-                    .for_each(|(name, text)| assign(&mut values, name, text));
-            }
-            _ => assign(&mut values, name, own.trim_end_matches(';')),
-        }
-        later.into_iter().filter_map(|it| it.split_once('=')).for_each(|(name, text)| assign(&mut values, name, text));
     }
     Ok((values, included))
 }
@@ -134,66 +112,19 @@ fn assign(values: &mut Values, variable: &str, text: &str) {
     }
 }
 
-/// A mapping or a sequence whose end has not been read yet.
-enum Open {
-    /// With the key whose value comes next.
-    Mapping(Option<String>),
-    Sequence,
-}
-
 /// Joins the elements of a list with commas, as on the command line.
-fn parse_yaml(text: &str) -> Result<Values, String> {
+fn parse_yaml(text: &str) -> Result<Values, Problem> {
     let mut values = Values::new();
-    let mut open: Vec<Open> = Vec::new();
-    let mut anchors: BTreeMap<usize, String> = BTreeMap::new();
-    let mut total_bytes = 0;
-    for parsed in Parser::new_from_str(text) {
-        let (event, span) = parsed.map_err(|error| error.to_string())?;
-        let line = span.start.line();
-        let scalar = match event {
-            Event::Scalar(text, _, anchor, _) => anchors.entry(anchor).insert_entry(text.into_owned()).get().clone(),
-            Event::Alias(anchor) => {
-                anchors.get(&anchor).cloned().ok_or(format!("line {line} refers to a whole section"))?
-            }
-            Event::MappingStart(..) | Event::SequenceStart(..) if open.len() == DEPTH_MAX => {
-                return Err(format!("line {line} is nested more than {DEPTH_MAX} levels deep"));
-            }
-            Event::MappingStart(..) => {
-                open.push(Open::Mapping(None));
-                continue;
-            }
-            Event::SequenceStart(..) => {
-                open.push(Open::Sequence);
-                continue;
-            }
-            Event::MappingEnd | Event::SequenceEnd => {
-                open.pop();
-                if let Some(Open::Mapping(key)) = open.last_mut() {
-                    *key = None;
-                }
-                continue;
-            }
-            Event::Nothing | Event::StreamStart | Event::StreamEnd | Event::DocumentStart(_) | Event::DocumentEnd => {
-                continue;
-            }
-        };
-        total_bytes += scalar.len();
-        if total_bytes > DEPTH_MAX * text.len() {
-            return Err(format!("the aliases up to line {line} expand to far more than the file itself"));
+    let options = Options { format: Some(FileFormat::Yaml), flatten: true, ..Options::default() };
+    import::read(text.as_bytes(), options, &mut |_, pair| {
+        let key = String::from_utf8_lossy(&pair.key).to_ascii_lowercase();
+        let value = String::from_utf8_lossy(&pair.value);
+        let path: Vec<&str> = key.split('/').filter(|name| name.parse::<usize>().is_err()).collect();
+        if let Some(flag) = flag_at(&path).filter(|_| !["", "~", "null"].contains(&&*value)) {
+            values.entry(flag).and_modify(|all| all.extend([",", &value])).or_insert_with(|| value.into_owned());
         }
-        if let Some(Open::Mapping(key @ None)) = open.last_mut() {
-            *key = Some(scalar.to_ascii_lowercase());
-            continue;
-        }
-        let path: Vec<&str> =
-            open.iter().filter_map(|it| if let Open::Mapping(key) = it { key.as_deref() } else { None }).collect();
-        if let Some(flag) = flag_at(&path).filter(|_| !["", "~", "null"].contains(&&scalar[..])) {
-            values.entry(flag).and_modify(|all| all.extend([",", &scalar])).or_insert(scalar);
-        }
-        if let Some(Open::Mapping(key)) = open.last_mut() {
-            *key = None;
-        }
-    }
+        true
+    })?;
     Ok(values)
 }
 
@@ -237,6 +168,7 @@ mod tests {
             format!("[Service]\nEnvironment=\"ETCD_LISTEN_CLIENT_URLS={URLS}\" \\\n  ETCD_CLIENT_CRL_FILE=/a.crl\n"),
             format!("DAEMON_ARGS=\"--listen-client-urls {URLS} \\\n  --client-crl-file=/a.crl\"\n"),
             format!("ETCD_NAME=a \\\n  ETCD_LISTEN_CLIENT_URLS={URLS}\nexport TZ=UTC ETCD_CLIENT_CRL_FILE=/a.crl\n"),
+            format!("ETCD_NAME=`hostname`\nexport ETCD_LISTEN_CLIENT_URLS={URLS};\nETCD_CLIENT_CRL_FILE=\"/\"a.crl\n"),
             format!("# a comment\nlisten-client-urls: {URLS}\nClientTLSInfo:\n  CRLFile: /a.crl\n"),
             format!("x: &a /a.crl\nlisten-client-urls: [{}]\nclient-crl-file: *a\n", URLS.replace(',', ", ")),
             format!(
@@ -274,10 +206,10 @@ mod tests {
             ("", "neither a variable"),
             ("# ETCD_NAME=a\nPATH=/bin\n", "neither a variable"),
             ("scope: batman\netcd3:\n  name: a\n", "neither a variable"),
-            ("ETCD_NAME=\"a\nETCD_DATA_DIR=b\n", "line 1 has a quote"),
+            ("ETCD_NAME=\"a\nETCD_DATA_DIR=b\n", "line 1: the value of `ETCD_NAME` has no closing"),
             ("name: [a\n", "line 2"),
-            ("a: &a {b: c}\nname: *a\n", "line 2 refers"),
-            (&"[".repeat(100), "nested more than"),
+            ("Environment=\"ETCD_NAME=a\n", "line 1 has a quote"),
+            (&"[".repeat(100), "levels deep"),
         ] {
             let error = ConfigurationFile::parse(text.as_bytes()).unwrap_err();
             assert!(error.contains(cause), "{text}: {error}");
