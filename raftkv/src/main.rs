@@ -86,7 +86,8 @@ fn main() {
         Command::Man(arguments) => commands::generate::man::run(&arguments, Arguments::command()),
     };
     let code = outcome.map_or_else(|error| commands::report(&error), |()| 0);
-    let _closed = (std::io::stdout().flush(), raftkv::log_output::LogOutput.flush());
+    let _closed = std::io::stdout().flush();
+    raftkv::log_output::finish();
     // An instrumented build writes its profile only during a normal exit (`scripts/optimize`).
     if std::env::var_os("LLVM_PROFILE_FILE").is_some() {
         std::process::exit(code.into());

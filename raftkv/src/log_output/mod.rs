@@ -6,94 +6,87 @@
 
 pub mod level;
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
-use std::collections::VecDeque;
+use parking_lot::Mutex;
 use std::io::{self, Write};
-use std::time::Duration;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 
-/// The maximum total size of the queued lines.
+/// The maximum total size of the queued lines. The library limits only their number.
 const QUEUE_BYTES_MAX: usize = 1 << 20;
-/// How long a process that exits waits for its last lines to be written.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+/// A shorter line counts as this size, so the library's queue never fills. If it were full at the exit, the library
+/// would complain on standard output, which may be as stalled as standard error.
+const LINE_BYTES_MIN: usize = 128;
 
-static QUEUE: Mutex<Queue> = Mutex::new(Queue { is_started: false, lines: VecDeque::new(), bytes: 0, dropped: 0 });
-static CHANGED: Condvar = Condvar::new();
+static QUEUE: Mutex<Option<NonBlocking>> = Mutex::new(None);
+static THREAD: Mutex<Option<WorkerGuard>> = Mutex::new(None);
+/// Includes the line that is being written.
+static QUEUED_BYTES: AtomicUsize = AtomicUsize::new(0);
+static DROPPED_LINES: AtomicU64 = AtomicU64::new(0);
 
-struct Queue {
-    is_started: bool,
-    lines: VecDeque<Vec<u8>>,
-    /// Includes the line that is being written.
-    bytes: usize,
-    dropped: u64,
-}
-
-/// A writer for standard error that uses the queue once [`start`] has been called. Each write must
-/// consist of whole lines.
+/// A writer for standard error that uses the queue between [`start`] and [`finish`]. Each write must consist of whole
+/// lines.
 pub struct LogOutput;
 
 impl Write for LogOutput {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let mut queue = lock();
-        if !queue.is_started {
-            drop(queue);
-            return io::stderr().write(line);
+        let Some(mut queue) = QUEUE.lock().clone() else { return io::stderr().write(line) };
+        let with_line = |bytes| Some(bytes + line.len().max(LINE_BYTES_MIN)).filter(|sum| *sum <= QUEUE_BYTES_MAX);
+        if QUEUED_BYTES.try_update(Relaxed, Relaxed, with_line).is_ok() {
+            return queue.write(line);
         }
-        if queue.bytes + line.len() > QUEUE_BYTES_MAX {
-            queue.dropped += 1;
-        } else {
-            queue.bytes += line.len();
-            queue.lines.push_back(line.to_vec());
-            CHANGED.notify_all();
-        }
+        DROPPED_LINES.fetch_add(1, Relaxed);
         Ok(line.len())
     }
 
-    /// Waits until the queue is empty, for at most `FLUSH_TIMEOUT`.
     fn flush(&mut self) -> io::Result<()> {
-        CHANGED.wait_while_for(&mut lock(), |queue| queue.bytes > 0, FLUSH_TIMEOUT);
         Ok(())
     }
 }
 
 /// Starts the thread that writes the lines.
-///
-/// # Errors
-/// Fails if the thread cannot be started.
-pub fn start() -> io::Result<()> {
-    std::thread::Builder::new().name("raftkv-stderr".to_owned()).spawn(write_lines)?;
-    lock().is_started = true;
-    Ok(())
+pub fn start() {
+    let builder = NonBlockingBuilder::default().buffered_lines_limit(QUEUE_BYTES_MAX / LINE_BYTES_MIN + 1);
+    let (queue, thread) = builder.thread_name("raftkv-stderr").finish(StandardError::default());
+    *QUEUE.lock() = Some(queue);
+    *THREAD.lock() = Some(thread);
+}
+
+/// Waits for at most a second until the queued lines are written, and stops the thread.
+pub fn finish() {
+    // The lock makes a second caller wait too.
+    let mut thread = THREAD.lock();
+    *QUEUE.lock() = None;
+    *thread = None;
 }
 
 /// Returns the number of lines that were dropped since the process started.
 pub(crate) fn dropped_lines() -> u64 {
-    lock().dropped
+    DROPPED_LINES.load(Relaxed)
 }
 
-fn write_lines() {
-    let mut reported = 0;
-    loop {
-        let mut queue = lock();
-        CHANGED.wait_while(&mut queue, |queue| queue.lines.is_empty());
-        let line = queue.lines.pop_front().expect("the queue is not empty");
-        drop(queue);
-        let is_written = io::stderr().write_all(&line).is_ok();
-        let mut queue = lock();
-        queue.bytes -= line.len();
-        queue.dropped += u64::from(!is_written);
-        let (dropped, has_recovered) = (queue.dropped, is_written && queue.lines.is_empty());
-        drop(queue);
-        CHANGED.notify_all();
-        if has_recovered && dropped > reported {
-            tracing::warn!(
-                lines = dropped - reported,
-                "log lines were dropped because standard error did not accept them"
-            );
-            reported = dropped;
-        }
+/// Counts the failed writes, which the library would ignore.
+#[derive(Default)]
+struct StandardError {
+    has_failed: bool,
+    reported_lines: u64,
+}
+
+impl Write for StandardError {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.has_failed = io::stderr().write_all(line).is_err();
+        DROPPED_LINES.fetch_add(self.has_failed.into(), Relaxed);
+        QUEUED_BYTES.fetch_sub(line.len().max(LINE_BYTES_MIN), Relaxed);
+        Ok(line.len())
     }
-}
 
-fn lock() -> MutexGuard<'static, Queue> {
-    QUEUE.lock()
+    /// The library calls this whenever the queue has become empty.
+    fn flush(&mut self) -> io::Result<()> {
+        let lines = dropped_lines() - self.reported_lines;
+        if lines > 0 && !self.has_failed {
+            tracing::warn!(lines, "log lines were dropped because standard error did not accept them");
+            self.reported_lines += lines;
+        }
+        Ok(())
+    }
 }

@@ -3,7 +3,7 @@
 use crate::common::https::{request, request_as_nobody};
 use crate::common::{Cluster, RAFTKV, eventually};
 use axum::body::Body;
-use std::io::Write;
+use std::io::{PipeReader, PipeWriter, Write};
 use std::process::{Command, Stdio};
 
 fn get(path: &str) -> hyper::Request<Body> {
@@ -16,8 +16,13 @@ async fn serve_with(log: Stdio) -> u64 {
     cluster.nodes[0].start_logging_to(Command::new(RAFTKV), log);
     cluster.agreed_leader().await;
     cluster.client().put(("key", "value")).await.unwrap();
-    let metrics = request(&cluster, &cluster.nodes[0], get("/metrics")).await.body;
+    let dropped = dropped_lines(&cluster).await;
     assert!(cluster.nodes[0].stop().success());
+    dropped
+}
+
+async fn dropped_lines(cluster: &Cluster) -> u64 {
+    let metrics = request(cluster, &cluster.nodes[0], get("/metrics")).await.body;
     let metrics = String::from_utf8_lossy(&metrics).into_owned();
     metrics.lines().find_map(|line| line.strip_prefix("raftkv_dropped_log_lines_total ")).unwrap().parse().unwrap()
 }
@@ -30,14 +35,40 @@ async fn lines_are_dropped_and_counted_when_the_reader_is_gone_or_the_disk_is_fu
     assert!(serve_with(std::fs::File::create("/dev/full").unwrap().into()).await > 0);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_reader_that_stalls_does_not_stop_the_node() {
-    let (_reader, mut writer) = std::io::pipe().unwrap();
+fn full_pipe() -> (PipeReader, PipeWriter) {
+    let (reader, mut writer) = std::io::pipe().unwrap();
     let flags = rustix::fs::fcntl_getfl(&writer).unwrap();
     rustix::fs::fcntl_setfl(&writer, flags | rustix::fs::OFlags::NONBLOCK).unwrap();
     while writer.write(&[0; 4096]).is_ok() {}
     rustix::fs::fcntl_setfl(&writer, flags).unwrap();
+    (reader, writer)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reader_that_stalls_does_not_stop_the_node() {
+    let (_reader, writer) = full_pipe();
     assert_eq!(serve_with(writer.into()).await, 0, "a few lines fit into the queue");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reader_that_returns_learns_how_many_lines_the_full_queue_has_dropped() {
+    let (reader, writer) = full_pipe();
+    let mut cluster = Cluster::provision(1);
+    cluster.nodes[0].set("logging", "level", "trace");
+    cluster.nodes[0].start_logging_to(Command::new(RAFTKV), writer.into());
+    cluster.agreed_leader().await;
+    let client = cluster.client();
+    eventually("a full queue", async || {
+        for _ in 0..20 {
+            client.put(("key", "value")).await.unwrap();
+        }
+        (dropped_lines(&cluster).await > 0).then_some(())
+    })
+    .await;
+    let log = std::thread::spawn(|| std::io::read_to_string(reader).unwrap());
+    assert!(cluster.nodes[0].stop().success());
+    let log = log.join().unwrap();
+    assert!(log.contains("log lines were dropped because standard error did not accept them lines="));
 }
 
 #[tokio::test(flavor = "multi_thread")]

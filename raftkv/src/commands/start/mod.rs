@@ -21,7 +21,6 @@ use replica::errors::exit::{OTHER, USAGE};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit};
 use sd_notify::NotifyState;
 use std::ffi::OsString;
-use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::pin::{Pin, pin};
 use std::process::Command;
@@ -232,7 +231,7 @@ async fn terminal_closed(hang_ups: &mut HangUps) {
 /// Replaces the process with a new run of the program. It keeps its ID, so a supervisor is not
 /// needed and notices nothing. Returns only after an error.
 fn restart(arguments: &[OsString]) -> anyhow::Error {
-    let _flushed = LogOutput.flush();
+    log_output::finish();
     let error = match std::env::current_exe() {
         Ok(program) => Command::new(program).args(arguments).exec(),
         Err(error) => error,
@@ -289,7 +288,7 @@ fn start_logging(config: &Configuration) -> Result<(), Failure> {
     if let Some(warning) = log_filter::warning(&config.logging.level) {
         super::tell(&format!("warning: {warning}"));
     }
-    log_output::start().context("cannot start the thread that writes the log")?;
+    log_output::start();
     let (filter, handle) = reload::Layer::new(filter);
     let (subscriber, lines) = (tracing_subscriber::registry().with(filter), fmt::layer().with_writer(|| LogOutput));
     match config.logging.format {
@@ -309,7 +308,7 @@ fn abort_on_panic() {
     std::panic::set_hook(Box::new(|panic| {
         let backtrace = std::backtrace::Backtrace::force_capture();
         tracing::error!("the node stops because of a panic: {panic}\n{backtrace}");
-        let _flushed = LogOutput.flush();
+        log_output::finish();
         std::process::abort();
     }));
 }
