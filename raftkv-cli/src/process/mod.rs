@@ -9,4 +9,4 @@ pub(crate) mod password;
 pub(crate) mod sent_signals;
 pub(crate) mod source;
 pub(crate) mod supervise;
-mod system;
+pub(crate) mod system;

@@ -300,8 +300,8 @@ mod tests {
 
     /// Returns whether the process whose ID a shell wrote to `file` is running.
     fn runs(file: &std::path::Path) -> bool {
-        Process::of(fs::read_to_string(file).unwrap().trim().parse().unwrap())
-            .is_some_and(|process| !process.has_exited)
+        let id: u32 = fs::read_to_string(file).unwrap().trim().parse().unwrap();
+        processes().unwrap().iter().any(|process| process.id == id && !process.has_exited)
     }
 
     #[tokio::test]

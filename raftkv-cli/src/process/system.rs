@@ -8,9 +8,9 @@ use tokio::process::Command;
 
 /// An entry of the list of processes.
 #[derive(Debug, Clone)]
-pub(super) struct Process {
-    pub(super) id: u32,
-    pub(super) parent: u32,
+pub(crate) struct Process {
+    pub(crate) id: u32,
+    pub(crate) parent: u32,
     /// The start time, in any unit. It is needed because process IDs are reused.
     pub(super) started: u64,
     /// Whether the process has exited but has not been reaped yet.
@@ -18,27 +18,19 @@ pub(super) struct Process {
 }
 
 #[cfg(target_os = "linux")]
-impl Process {
-    pub(super) fn of(id: u32) -> Option<Process> {
-        let stat = std::fs::read(format!("/proc/{id}/stat")).ok()?;
-        let stat = String::from_utf8_lossy(&stat);
-        // The name, in parentheses, may contain anything. State and parent follow, and the start
-        // time 20 fields later (proc(5)).
-        let mut fields = stat.rsplit_once(") ")?.1.split(' ');
-        let (state, parent) = (fields.next()?, fields.next()?.parse().ok()?);
-        let started = fields.nth(17)?.parse().ok()?;
-        Some(Process { id, parent, started, has_exited: matches!(state, "Z" | "X") })
-    }
-}
-
-#[cfg(target_os = "linux")]
-pub(super) fn processes() -> io::Result<Vec<Process>> {
-    let entries = std::fs::read_dir("/proc")?;
-    Ok(entries.filter_map(|entry| Process::of(entry.ok()?.file_name().to_str()?.parse().ok()?)).collect())
+pub(crate) fn processes() -> io::Result<Vec<Process>> {
+    let all = procfs::process::all_processes().map_err(io::Error::other)?;
+    let listed = all.filter_map(|process| process.ok()?.stat().ok()).map(|stat| Process {
+        id: stat.pid.cast_unsigned(),
+        parent: stat.ppid.cast_unsigned(),
+        started: stat.starttime,
+        has_exited: matches!(stat.state, 'Z' | 'X'),
+    });
+    Ok(listed.collect())
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(super) fn processes() -> io::Result<Vec<Process>> {
+pub(crate) fn processes() -> io::Result<Vec<Process>> {
     let columns = ["-A", "-o", "pid=", "-o", "ppid=", "-o", "stat=", "-o", "lstart="];
     let lister = std::process::Command::new("/bin/ps").args(columns).stdout(std::process::Stdio::piped()).spawn()?;
     let own = lister.id();

@@ -2,6 +2,7 @@
 //! (`docs/operations/sizing.md`).
 
 use super::{StorageConfig, within};
+use procfs::{FromRead, ProcessCGroups};
 use replica::serving::requests::Capacity;
 use serde::{Deserialize, Serialize};
 use std::fs;
@@ -176,17 +177,17 @@ fn machine_bytes() -> Option<u64> {
 
 /// Returns the lowest memory limit of this process's cgroup and its ancestors, in either version.
 fn cgroup_limit(root: &Path) -> Option<u64> {
-    let groups = fs::read_to_string(root.join("proc/self/cgroup")).ok()?;
-    let limits = groups.lines().filter_map(|line| {
-        let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
-        let (mount, files): (&str, &[&str]) = match controllers {
-            "" => ("sys/fs/cgroup", &["memory.max", "memory.high"]),
-            _ if controllers.split(',').any(|name| name == "memory") => {
+    let groups = ProcessCGroups::from_file(root.join("proc/self/cgroup")).ok()?;
+    let limits = groups.into_iter().filter_map(|group| {
+        let (mount, files): (&str, &[&str]) = match group.hierarchy {
+            0 => ("sys/fs/cgroup", &["memory.max", "memory.high"]),
+            _ if group.controllers.iter().any(|name| name == "memory") => {
                 ("sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
             }
             _ => return None,
         };
-        let folders = Path::new(path).ancestors().map(|group| root.join(mount).join(group));
+        let folders =
+            Path::new(group.pathname.strip_prefix('/')?).ancestors().map(|group| root.join(mount).join(group));
         let paths = folders.flat_map(|folder| files.iter().map(move |file| folder.join(file)));
         paths.filter_map(|path| fs::read_to_string(path).ok()?.trim().parse::<u64>().ok()).min()
     });

@@ -1,5 +1,6 @@
 //! Operating system statistics about this process and its disk.
 
+use procfs::process::Process;
 use rustix::time::{ClockId, clock_gettime};
 use std::fs;
 use std::time::Duration;
@@ -20,27 +21,21 @@ pub(crate) struct ProcessFacts {
 impl ProcessFacts {
     /// Reads the current statistics.
     pub(crate) fn read(udp_ports: &[u16]) -> ProcessFacts {
-        let files = fs::read_dir("/proc/self/fd").map(|files| files.count() as u64).ok();
-        let memory = fs::read_to_string("/proc/self/status").ok().and_then(|text| resident_bytes(&text));
+        let process = Process::myself().ok();
         // The systemd unit hides /proc/net.
         let sockets = ["/proc/self/net/udp", "/proc/self/net/udp6"].map(fs::read_to_string);
         let dropped = sockets.into_iter().filter_map(|table| Some(dropped_datagrams(&table.ok()?, udp_ports)));
         ProcessFacts {
             cpu_time: clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default(),
-            open_files: files,
-            resident_bytes: memory,
+            open_files: process.as_ref().and_then(|it| it.fd_count().ok()).map(|files| files as u64),
+            resident_bytes: process.and_then(|it| it.statm().ok()).map(|pages| pages.resident * procfs::page_size()),
             dropped_datagrams: dropped.reduce(|a, b| a + b),
         }
     }
 }
 
-fn resident_bytes(status: &str) -> Option<u64> {
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    Some(kib.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10)
-}
-
 /// Sums the drops of `ports` in a UDP socket table. The second column is the local address, with
-/// the port in hexadecimal, and the last column counts the drops.
+/// the port in hexadecimal, and the last column counts the drops. `procfs` omits that column.
 fn dropped_datagrams(table: &str, ports: &[u16]) -> u64 {
     let drops = table.lines().skip(1).filter_map(|line| {
         let mut columns = line.split_whitespace();

@@ -3,17 +3,15 @@
 use super::RunningNode;
 use super::report::Section;
 use anyhow::anyhow;
+use procfs::net::TcpState;
+use procfs::process::{FDTarget, Process};
 use raftkv::Configuration;
 use raftkv::config::listeners::{api_listeners, overlap};
 use rustix::io::Errno;
-use std::fs;
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
-
-/// The state of a listening socket in `/proc/net/tcp`.
-const TCP_LISTEN: &str = "0A";
+use std::path::Path;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Protocol {
@@ -95,9 +93,12 @@ fn bind(protocol: Protocol, address: SocketAddr) -> io::Result<()> {
 /// have changed since the node started, so a running node is not proof enough.
 fn holds(node: RunningNode, data_dir: &Path, protocol: Protocol, address: SocketAddr) -> bool {
     let Ok(lock) = data_dir.join("LOCK").canonicalize() else { return false };
-    let open = node.process.map(open_files).filter(|open| open.contains(&lock));
+    let open = node
+        .process
+        .map(open_files)
+        .filter(|open| open.iter().any(|file| matches!(file, FDTarget::Path(path) if *path == lock)));
     let is_own = |socket: &Socket| match &open {
-        Some(open) => open.contains(&PathBuf::from(format!("socket:[{}]", socket.inode))),
+        Some(open) => open.iter().any(|file| matches!(file, FDTarget::Socket(inode) if *inode == socket.inode)),
         // The sandbox of the systemd unit and PID namespaces hide the node's files. The user who
         // has opened a socket is still visible.
         None => lock.metadata().is_ok_and(|lock| lock.uid() == socket.user),
@@ -107,31 +108,22 @@ fn holds(node: RunningNode, data_dir: &Path, protocol: Protocol, address: Socket
     !in_the_way.is_empty() && in_the_way.iter().all(is_own)
 }
 
-fn open_files(process: u32) -> Vec<PathBuf> {
-    let descriptors = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
-    descriptors.filter_map(|descriptor| fs::read_link(descriptor.path()).ok()).collect()
+fn open_files(process: u32) -> Vec<FDTarget> {
+    let descriptors = Process::new(process.cast_signed()).and_then(|process| process.fd());
+    descriptors.into_iter().flatten().flatten().map(|descriptor| descriptor.target).collect()
 }
 
 /// Lists the bound UDP sockets or the listening TCP sockets of this network namespace.
 fn sockets(protocol: Protocol) -> Vec<Socket> {
-    let names = if protocol == Protocol::Udp { ["udp", "udp6"] } else { ["tcp", "tcp6"] };
-    let tables = names.map(|name| fs::read_to_string(format!("/proc/self/net/{name}")).unwrap_or_default());
-    tables.iter().flat_map(|table| table.lines()).filter_map(|row| parse_socket(row, protocol)).collect()
-}
-
-fn parse_socket(row: &str, protocol: Protocol) -> Option<Socket> {
-    let [_, local, _, state, _, _, _, user, _, inode, ..] = row.split_whitespace().collect::<Vec<_>>()[..] else {
-        return None;
-    };
-    let (ip, port) = local.split_once(':').filter(|_| protocol == Protocol::Udp || state == TCP_LISTEN)?;
-    // The kernel prints an address as 32-bit words in the machine's byte order.
-    let printed = hex::decode(ip).ok()?;
-    let bytes: Vec<u8> =
-        printed.as_chunks().0.iter().flat_map(|word| u32::from_be_bytes(*word).to_ne_bytes()).collect();
-    let ip = <[u8; 4]>::try_from(&bytes[..]).map(IpAddr::from);
-    let ip = ip.or_else(|_| <[u8; 16]>::try_from(&bytes[..]).map(IpAddr::from)).ok()?;
-    let address = SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?);
-    Some(Socket { address, user: user.parse().ok()?, inode: inode.parse().ok()? })
+    let Ok(own) = Process::myself() else { return Vec::new() };
+    if protocol == Protocol::Udp {
+        let bound = [own.udp(), own.udp6()].into_iter().flatten().flatten();
+        bound.map(|it| Socket { address: it.local_address, user: it.uid, inode: it.inode }).collect()
+    } else {
+        let listening =
+            [own.tcp(), own.tcp6()].into_iter().flatten().flatten().filter(|it| it.state == TcpState::Listen);
+        listening.map(|it| Socket { address: it.local_address, user: it.uid, inode: it.inode }).collect()
+    }
 }
 
 #[cfg(test)]
@@ -141,7 +133,7 @@ mod tests {
     #[test]
     fn a_node_whose_files_are_hidden_is_recognized_by_its_user() {
         let (folder, socket) = (tempfile::tempdir().unwrap(), UdpSocket::bind("127.0.0.1:0").unwrap());
-        fs::write(folder.path().join("LOCK"), "").unwrap();
+        std::fs::write(folder.path().join("LOCK"), "").unwrap();
         let (node, address) = (RunningNode { process: None }, socket.local_addr().unwrap());
         assert!(holds(node, folder.path(), Protocol::Udp, address));
         assert!(!holds(node, folder.path(), Protocol::Udp, SocketAddr::new([127, 0, 0, 2].into(), address.port())));

@@ -4,6 +4,7 @@
 
 use super::load::log_refusal;
 use parking_lot::Mutex;
+use procfs::process::Process;
 use protocol::sharing::Machine;
 use std::fs::read_to_string;
 use std::sync::Arc;
@@ -36,8 +37,8 @@ impl Pressure {
     fn used(&self) -> u64 {
         let mut measured = self.measured.lock();
         measured.take_if(|(at, _)| at.elapsed() >= MEASURE_INTERVAL);
-        let anonymous = || number_after("RssAnon:", "/proc/self/status").unwrap_or(0) << 10;
-        measured.get_or_insert_with(|| (Instant::now(), anonymous() + socket_bytes().unwrap_or(0))).1
+        let measure = |process: Process| anonymous_bytes(&process).unwrap_or(0) + socket_bytes(&process).unwrap_or(0);
+        measured.get_or_insert_with(|| (Instant::now(), Process::myself().map_or(0, measure))).1
     }
 }
 
@@ -56,15 +57,15 @@ fn margin(limit: u64) -> u64 {
     (limit / 3).min(MARGIN_BYTES_MAX)
 }
 
-/// Only cgroup v2 charges the buffers of sockets.
-fn socket_bytes() -> Option<u64> {
-    let groups = read_to_string("/proc/self/cgroup").ok()?;
-    let group = groups.lines().find_map(|line| line.strip_prefix("0::"))?;
-    number_after("sock ", &format!("/sys/fs/cgroup{group}/memory.stat"))
+fn anonymous_bytes(process: &Process) -> Option<u64> {
+    process.statm().ok().map(|pages| (pages.resident - pages.shared) * procfs::page_size())
 }
 
-fn number_after(name: &str, file: &str) -> Option<u64> {
-    read_to_string(file).ok()?.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
+/// Only cgroup v2, whose hierarchy has the ID 0, charges the buffers of sockets.
+fn socket_bytes(process: &Process) -> Option<u64> {
+    let group = process.cgroups().ok()?.into_iter().find(|group| group.hierarchy == 0)?.pathname;
+    let statistics = read_to_string(format!("/sys/fs/cgroup{group}/memory.stat")).ok()?;
+    statistics.lines().find_map(|line| line.strip_prefix("sock "))?.parse().ok()
 }
 
 #[cfg(test)]

@@ -3,9 +3,9 @@
 use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
 use crate::process::interrupt;
+use crate::process::system::processes;
 use protocol::migration::cut_over::StopCommand;
 use rustix::process::{Pid, Signal, kill_process};
-use std::fs;
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::{Child, Command};
@@ -54,12 +54,12 @@ impl Stopper {
     /// Ends the command with all its descendants, so that it does not stop an etcd that is in use again.
     /// A process group of its own would keep `ssh` from asking for a passphrase.
     pub(super) fn cancel(&self) {
-        let mut remaining: Vec<i32> = self.child.id().map(u32::cast_signed).into_iter().collect();
+        let mut remaining: Vec<u32> = self.child.id().into_iter().collect();
         while let Some(id) = remaining.pop() {
             // Each call fails only if the process has exited. A suspended process starts no more children.
-            let signal = |signal| Pid::from_raw(id).map(|pid| kill_process(pid, signal));
+            let signal = |signal| Pid::from_raw(id.cast_signed()).map(|pid| kill_process(pid, signal));
             signal(Signal::STOP);
-            remaining.extend(children_of(id));
+            remaining.extend(processes().into_iter().flatten().filter(|it| it.parent == id).map(|child| child.id));
             signal(Signal::TERM);
             signal(Signal::CONT);
         }
@@ -88,15 +88,4 @@ impl Stopper {
             ));
         }
     }
-}
-
-fn children_of(parent: i32) -> Vec<i32> {
-    let child = |entry: fs::DirEntry| {
-        let id = entry.file_name().to_str()?.parse().ok()?;
-        let status = fs::read(entry.path().join("stat")).ok()?;
-        // The parent follows the name, which may contain anything, and the state.
-        let of_entry = String::from_utf8_lossy(&status).rsplit_once(')')?.1.split_whitespace().nth(1)?.parse::<i32>();
-        (of_entry == Ok(parent)).then_some(id)
-    };
-    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(child).collect()
 }
