@@ -7,20 +7,14 @@ use bytes::Bytes;
 use clap::builder::{OsStringValueParser, PossibleValue, TypedValueParser};
 use clap::{Arg, ArgAction, Args};
 use client::{LEASE_TTL_MAX, LEASE_TTL_MIN, Level, Range};
-use humantime::format_duration;
-use protocol::formats::{LEASE_ID_MAX, level};
+use protocol::formats::{LEASE_ID_MAX, format_duration, level, parse_exact_duration};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::time::Duration;
 
-/// Parses a duration with a unit.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    humantime::parse_duration(text).map_err(|cause| format!("{cause}; write it like 500ms, 5s or 1m"))
-}
-
 /// Parses a duration with a unit, or a plain number of seconds.
 pub(crate) fn duration_or_seconds(text: &str) -> Result<Duration, String> {
-    text.parse().map_or_else(|_| duration(text), |seconds| Ok(Duration::from_secs(seconds)))
+    text.parse().map_or_else(|_| parse_exact_duration(text), |seconds| Ok(Duration::from_secs(seconds)))
 }
 
 /// Parses a time to live and checks it against the limits that every node enforces. A number
@@ -240,7 +234,11 @@ mod tests {
         }
         assert_eq!(ttl("500ms"), Err("the shortest time to live is 1s".to_owned()));
         assert_eq!(ttl("60"), Ok(Duration::from_secs(60)));
-        assert_eq!(ttl("soon"), duration("soon"), "an invalid TTL gives the same error as any invalid duration");
+        assert_eq!(
+            ttl("soon"),
+            parse_exact_duration("soon"),
+            "an invalid TTL gives the same error as any invalid duration"
+        );
     }
 
     #[test]

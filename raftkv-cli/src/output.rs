@@ -386,6 +386,7 @@ mod tests {
     fn sizes_have_units() {
         assert_eq!(human_bytes(1023), "1023 B");
         assert_eq!(human_bytes(1024), "1.0 KiB");
+        assert_eq!(human_bytes(3 << 29), "1.5 GiB");
         assert_eq!(human_bytes(8 << 20), "8.0 MiB");
         assert_eq!(human_bytes(u64::MAX), "16384.0 PiB");
     }

@@ -33,5 +33,5 @@ pub use files::node_directory::{CertificateAuthority, NodeConfig, NodeDirectoryE
 pub use files::{atomic_file, authority_directory, small_file};
 pub use identity::{ClusterId, Identity, IdentityError, NAME_BYTES_MAX, Role, Subject};
 pub use key::{Algorithm, PrivateKey, PublicKey};
-pub use lifetime::{WARNING_PERIOD, lifetime};
+pub use lifetime::{WARNING_PERIOD, check_lifetime};
 pub use process_description::describe_holder;

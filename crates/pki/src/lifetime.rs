@@ -7,12 +7,11 @@ pub const WARNING_PERIOD: Duration = Duration::from_secs(30 * 86_400);
 /// The shortest lifetime of a certificate. A node checks its certificates once a second.
 const LIFETIME_MIN: Duration = Duration::from_secs(10);
 
-/// Parses the lifetime of a certificate, such as `90d`.
+/// Returns the lifetime if a certificate may have it.
 ///
 /// # Errors
-/// Fails if the text is not a duration, or is out of range.
-pub fn lifetime(text: &str) -> Result<Duration, String> {
-    let lifetime = humantime::parse_duration(text).map_err(|cause| format!("{cause}; use a duration such as 90d"))?;
+/// Fails with the allowed range.
+pub fn check_lifetime(lifetime: Duration) -> Result<Duration, String> {
     let is_allowed = (LIFETIME_MIN..=crate::AUTHORITY_VALIDITY).contains(&lifetime);
     if is_allowed { Ok(lifetime) } else { Err("the duration must be between 10s and 3650d".to_owned()) }
 }

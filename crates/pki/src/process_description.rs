@@ -1,8 +1,8 @@
 //! Describes this process, so that an operator can see who holds a lock.
 
+use jiff::Timestamp;
 use rustix::process::getuid;
 use rustix::system::uname;
-use std::time::SystemTime;
 
 /// Returns user, host, process and the current time: `ann@laptop, process 304, since
 /// 2026-01-31T09:30:00Z`. This is the default value of a lock. It also suits an
@@ -11,8 +11,7 @@ use std::time::SystemTime;
 pub fn describe_holder() -> String {
     let (system, process) = (uname(), std::process::id());
     let host = system.nodename().to_string_lossy();
-    let since = humantime::format_rfc3339_seconds(SystemTime::now());
-    format!("{}@{host}, process {process}, since {since}", user())
+    format!("{}@{host}, process {process}, since {:.0}", user(), Timestamp::now())
 }
 
 /// Returns the name of the user that the process runs as. Environment variables may be missing or
@@ -42,7 +41,7 @@ mod tests {
         assert!(!user.is_empty() && !host.is_empty(), "{described}");
         let (process, since) = rest.split_once(", since ").unwrap();
         assert_eq!(process, std::process::id().to_string());
-        let since = humantime::parse_rfc3339(since).unwrap();
-        assert!(since.elapsed().unwrap().as_secs() < 60, "{described}");
+        assert_eq!(since.len(), "2026-01-31T09:30:00Z".len());
+        assert!(since.parse::<Timestamp>().unwrap().duration_until(Timestamp::now()).as_secs() < 60, "{described}");
     }
 }

@@ -2,9 +2,9 @@
 
 use crate::connection::session::Session;
 use crate::connection::settings::GivenFlags;
-use crate::options::duration;
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
+use protocol::formats::parse_exact_duration;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,7 +81,7 @@ pub(crate) enum Format {
 
 /// Parses a duration that is greater than zero.
 fn timeout(text: &str) -> Result<Duration, String> {
-    match duration(text)? {
+    match parse_exact_duration(text)? {
         Duration::ZERO => Err("the duration must be greater than zero".to_owned()),
         more => Ok(more),
     }

@@ -27,7 +27,7 @@ use crate::process::system::{Process, adopt_orphans, processes, terminate_with_t
 use crate::process::{input, interrupt};
 use client::hang_up::HangUps;
 use client::routing::clock::Clock;
-use humantime::format_duration;
+use protocol::formats::format_duration;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process};
 use std::ffi::OsString;

@@ -2,7 +2,9 @@
 
 use super::start::BootstrapMode;
 use super::{Failure, quoted, tell};
+use pki::check_lifetime;
 use pki::{Algorithm, ClusterId};
+use protocol::formats::parse_exact_duration;
 use raftkv::config::api_name;
 use raftkv::provision::{ClusterSettings, Founding, NodeSpec, random_cluster_id};
 use replica::errors::exit::USAGE;
@@ -46,7 +48,8 @@ pub(crate) struct BootstrapArguments {
     #[arg(long, default_value_t)]
     algorithm: Algorithm,
     /// The lifetime of the nodes' certificates. The nodes renew them halfway through it
-    #[arg(long, value_name = "DURATION", default_value = "730d", value_parser = pki::lifetime)]
+    #[arg(long, value_name = "DURATION", default_value = "730d")]
+    #[arg(value_parser = |text: &str| parse_exact_duration(text).and_then(check_lifetime))]
     valid_for: Duration,
     /// How a node with an empty data directory knows that the cluster is new
     #[arg(long, value_name = "MODE", value_enum, default_value_t)]

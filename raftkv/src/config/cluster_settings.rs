@@ -1,6 +1,7 @@
 //! `[retention]` and `[elections]`, and the values of a file that settings in the cluster override.
 
 use super::{COMPACT_AGE_MAX, ClusterConfig, Configuration, readable_duration};
+use protocol::formats::format_duration;
 use protocol::kv::milliseconds;
 use protocol::proto::operations::Settings;
 use protocol::settings::{Setting, SettingValues};
@@ -78,7 +79,7 @@ impl RetentionConfig {
     pub(super) fn check(&self) -> Result<(), (&'static str, String)> {
         let allowed = Duration::from_secs(1)..=COMPACT_AGE_MAX;
         let Some(age) = self.compact_age_min.filter(|age| !allowed.contains(age)) else { return Ok(()) };
-        let age = humantime::format_duration(age);
+        let age = format_duration(age);
         Err((
             Setting::CompactAgeMin.key(),
             format!("{age} is out of bounds; the allowed range is a second to ten years"),

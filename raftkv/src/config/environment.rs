@@ -240,11 +240,11 @@ impl Setting {
     fn number(&self, text: &str) -> Result<u64, String> {
         const MIB: u64 = 1 << 20;
         if self.key.ends_with("_mib") {
-            let bytes = parse_size(text, MIB)?;
+            let bytes = parse_size(text, "MiB")?;
             // Zero disables some of these settings, so it must not be the result of rounding.
             if (1..MIB).contains(&bytes) { Err(format!("{text} is less than 1 MiB")) } else { Ok(bytes / MIB) }
         } else if self.key.contains("_bytes") {
-            parse_size(text, 1)
+            parse_size(text, "B")
         } else if self.key.ends_with("_ms") {
             parse_duration(text, Some(Duration::from_millis(1))).map(milliseconds)
         } else {

@@ -36,6 +36,7 @@ pub use {
     environment::{check_environment, host_name, is_named_after},
 };
 
+use protocol::formats::format_duration;
 use raft::{Membership, NodeId};
 use replica::cluster::address::{check_address, check_new_address, is_node_name};
 use replica::cluster::directory::{DirectoryMember, MemberDirectory};
@@ -162,23 +163,21 @@ impl ClusterConfig {
 
 /// Serializes a duration as a human-readable TOML string.
 mod readable_duration {
+    use protocol::formats::{format_duration, parse_exact_duration};
     use serde::{Deserialize, Deserializer, Serializer, de};
     use std::time::Duration;
 
     #[expect(clippy::ref_option, reason = "serde hands out references")]
     pub(super) fn serialize<S: Serializer>(duration: &Option<Duration>, serializer: S) -> Result<S::Ok, S::Error> {
         match duration {
-            Some(duration) => serializer.collect_str(&humantime::format_duration(*duration)),
+            Some(duration) => serializer.collect_str(&format_duration(*duration)),
             None => serializer.serialize_none(),
         }
     }
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
         let text = String::deserialize(deserializer)?;
-        let parsed = humantime::parse_duration(&text);
-        parsed
-            .map(Some)
-            .map_err(|cause| de::Error::custom(format!("`{text}` is not a duration such as 90m, 12h or 7d: {cause}")))
+        parse_exact_duration(&text).map(Some).map_err(de::Error::custom)
     }
 }
 
@@ -513,10 +512,8 @@ impl Configuration {
         if let Some(age) = cluster.compact_age
             && !(COMPACT_AGE_MIN..=COMPACT_AGE_MAX).contains(&age)
         {
-            let problem = format!(
-                "{} is out of bounds; the allowed range is a minute to ten years",
-                humantime::format_duration(age)
-            );
+            let problem =
+                format!("{} is out of bounds; the allowed range is a minute to ten years", format_duration(age));
             return Err(("cluster.compact_age", problem));
         }
         within("cluster.election_timeout_ms", cluster.election_timeout_ms, 50, 60_000)?;
@@ -705,7 +702,7 @@ mod tests {
             ("quota_mib = 1", "16 to 16777216"),
             ("compact_revisions = 0", "1 to"),
             ("compact_age = \"5s\"", "a minute to ten years"),
-            ("compact_age = \"soon\"", "such as 90m"),
+            ("compact_age = \"soon\"", "such as 500ms, 90m or 7d"),
         ] {
             let message = parse(&with(bad)).unwrap_err().to_string();
             assert!(message.contains(part), "{message}");

@@ -1,6 +1,7 @@
 //! Changes the filter of the process's log for a limited time.
 
 use parking_lot::Mutex;
+use protocol::formats::format_duration;
 use protocol::kv::milliseconds;
 use protocol::proto::client::ErrorCode;
 use protocol::proto::operations::{LogLevel, LogLevelChange};
@@ -60,7 +61,7 @@ impl Filter {
             return Err(format!("a filter can have at most {FILTER_BYTES_MAX} bytes"));
         }
         (self.install)(&text)?;
-        tracing::warn!(filter = text, duration = %humantime::format_duration(duration), "the log level was changed");
+        tracing::warn!(filter = text, duration = %format_duration(duration), "the log level was changed");
         let end = Instant::now() + duration;
         self.temporary = Some((text, end));
         tokio::spawn(async move {

@@ -5,6 +5,7 @@
 
 use crate::config::Configuration;
 use crate::node::blocking::blocking;
+use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::fs::{self, OpenOptions};
@@ -14,7 +15,6 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::SystemTime;
 use tokio::sync::Notify;
 use transport::LogLimit;
 
@@ -64,7 +64,7 @@ impl AccessLog {
         outcome: &str,
         details: &Value,
     ) {
-        let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
+        let time = format!("{:.3}", Timestamp::now());
         let line = json!({
             "time": time, "node": self.node, "user": user,
             "action": action, "outcome": outcome, "details": details, "address": address

@@ -6,11 +6,13 @@
 //! | `mod` | the parts that the JSON and text formats of a transaction share |
 //! | `pairs` | key-value pairs and watch events as JSON |
 //! | `transaction`, `outcome` | transactions, and their results, as JSON |
+//! | `duration` | durations as text |
 //! | `printable` | bytes as human-readable text |
 //! | `quantity` | sizes, durations, counts and switches as people type them |
 //! | `size` | sizes and counts as human-readable text |
 //! | `time` | points in time as Unix seconds and as text |
 
+mod duration;
 mod moment;
 mod outcome;
 mod pairs;
@@ -20,6 +22,7 @@ mod size;
 mod time;
 mod transaction;
 
+pub use duration::{format_duration, parse_exact_duration};
 pub use moment::{Zone, exact_date, parse_moment};
 pub use outcome::{asked_parts, branch, outcome_json};
 pub use pairs::{Parts, event_json, key_field, pair_json, value_field, write_event, write_line};
@@ -175,10 +178,10 @@ pub fn not_empty(range: Range) -> Result<Range, String> {
 /// # Errors
 /// The expected form.
 pub fn ttl(text: &str) -> Result<Duration, String> {
-    let time = text.parse().map(Duration::from_secs).or_else(|_| humantime::parse_duration(text));
+    let time = text.parse().map(Duration::from_secs).or_else(|_| parse_exact_duration(text));
     match time {
         Ok(short) if short < LEASE_TTL_MIN => {
-            Err(format!("a time to live of {} or more", humantime::format_duration(LEASE_TTL_MIN)))
+            Err(format!("a time to live of {} or more", format_duration(LEASE_TTL_MIN)))
         }
         Ok(long) if long > LEASE_TTL_MAX => Err(format!("a time to live of {}s or less", LEASE_TTL_MAX.as_secs())),
         Ok(ttl) => Ok(ttl),
@@ -195,11 +198,7 @@ pub fn level(text: &str) -> Result<Level, String> {
         None if text == "linearizable" => Ok(Level::Linearizable),
         None if text == "lease" => Ok(Level::Lease),
         None if text == "stale" || text == "local" => Ok(Level::Stale { age_max: None }),
-        Some(("stale", age)) => {
-            let age = humantime::parse_duration(age);
-            age.map(|age| Level::Stale { age_max: Some(age) })
-                .map_err(|cause| format!("{cause}; use a duration such as 500ms, 5s or 1m"))
-        }
+        Some(("stale", age)) => parse_exact_duration(age).map(|age| Level::Stale { age_max: Some(age) }),
         None | Some(_) => Err(format!("expected one of {LEVELS}")),
     }
 }

@@ -133,7 +133,7 @@ fn age_ms(words: &str) -> Option<u64> {
     let duration = words.strip_suffix(" ago").or_else(|| words.strip_prefix('-')).unwrap_or(words);
     let one = duration.strip_prefix("an ").or_else(|| duration.strip_prefix("a ")).map(|unit| format!("1{unit}"));
     let duration = one.as_deref().unwrap_or(duration);
-    let age = humantime::parse_duration(duration).ok().filter(|_| duration != "0")?;
+    let age = super::parse_exact_duration(duration).ok().filter(|_| duration != "0")?;
     Some(u64::try_from(age.as_millis()).unwrap_or(u64::MAX))
 }
 

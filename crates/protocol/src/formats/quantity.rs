@@ -1,25 +1,22 @@
 //! Parses sizes, durations, counts and switches as people type them, such as `8GiB`, `8 gb`, `90m`,
 //! `100_000` and `TRUE`. Each error message describes the expected form.
 
-use super::quoted;
+use super::{parse_exact_duration, quoted};
+use bytesize::ByteSize;
 use std::time::Duration;
 
-/// The prefixes of the units of sizes, in ascending order.
-const PREFIXES: [&str; 5] = ["k", "m", "g", "t", "p"];
-/// The most digits after the decimal point.
-const DECIMALS_MAX: usize = 9;
-
 /// Parses a size, and returns it in bytes. `kB`, `MB` and `G` are powers of 1000, and `KiB`, `Mi`
-/// and `GiB` are powers of 1024, in any letter case. A number without a unit counts in `unit_bytes`.
+/// and `GiB` are powers of 1024, in any letter case. A number without a unit counts in `unit`.
 ///
 /// # Errors
 /// Fails if the text is not a size, or if the size exceeds 64 bits.
-pub fn parse_size(text: &str, unit_bytes: u64) -> Result<u64, String> {
-    let lower = text.trim().to_ascii_lowercase();
-    let (number, unit) = lower.split_at(lower.find(|it: char| it.is_ascii_alphabetic()).unwrap_or(lower.len()));
-    let factor = if unit.is_empty() { Some(unit_bytes) } else { size_of_unit(unit) };
-    factor
-        .and_then(|factor| scaled(number.trim_end(), factor))
+pub fn parse_size(text: &str, unit: &str) -> Result<u64, String> {
+    let lower = text.trim().to_ascii_lowercase().replace("bytes", "b").replace("byte", "b");
+    let (whole, rest) = lower.split_at(lower.find(|it: char| it == '.' || it.is_alphabetic()).unwrap_or(lower.len()));
+    let unit = if rest.contains(char::is_alphabetic) { "" } else { unit };
+    let size = whole_number(whole.trim_end()).and_then(|whole| format!("{whole}{rest}{unit}").parse().ok());
+    // The library saturates instead of failing.
+    size.and_then(|ByteSize(bytes)| (bytes < u64::MAX).then_some(bytes))
         .ok_or_else(|| format!("{} is not a size such as 512KiB, 64MiB or 8GB", quoted(text.as_bytes())))
 }
 
@@ -36,7 +33,7 @@ pub fn parse_duration(text: &str, unit: Option<Duration>) -> Result<Duration, St
     let lower = text.trim().to_ascii_lowercase();
     let duration = match unit.zip(whole_number(&lower)) {
         Some((unit, count)) => u32::try_from(count).ok().and_then(|count| unit.checked_mul(count)),
-        None => humantime::parse_duration(&lower).ok(),
+        None => parse_exact_duration(&lower).ok(),
     };
     duration.ok_or_else(|| format!("{} is not a duration such as 500ms, 90m or 7d", quoted(text.as_bytes())))
 }
@@ -61,36 +58,11 @@ pub fn parse_switch(text: &str) -> Result<bool, String> {
     }
 }
 
-fn size_of_unit(unit: &str) -> Option<u64> {
-    if matches!(unit, "b" | "byte" | "bytes") {
-        return Some(1);
-    }
-    let (power, rest) =
-        PREFIXES.iter().zip(1..).find_map(|(prefix, power)| Some((power, unit.strip_prefix(prefix)?)))?;
-    match rest {
-        "" | "b" => Some(1000u64.pow(power)),
-        "i" | "ib" => Some(1024u64.pow(power)),
-        _ => None,
-    }
-}
-
-/// Multiplies a decimal number by `factor`, and rounds down.
-fn scaled(number: &str, factor: u64) -> Option<u64> {
-    let (whole, decimals) = number.split_once('.').unwrap_or((number, "0"));
-    let fraction = digits(decimals).filter(|_| decimals.len() <= DECIMALS_MAX)?;
-    let part = u128::from(fraction) * u128::from(factor) / 10u128.pow(u32::try_from(decimals.len()).ok()?);
-    whole_number(whole)?.checked_mul(factor)?.checked_add(u64::try_from(part).ok()?)
-}
-
 /// Groups must have three digits, so that `1,5` with a decimal comma is not read as 15.
 fn whole_number(text: &str) -> Option<u64> {
     let groups: Vec<&str> = text.split(['_', ',', ' ']).collect();
     let is_grouped = !groups[0].is_empty() && groups[1..].iter().all(|group| group.len() == 3);
-    digits(&groups.concat()).filter(|_| is_grouped)
-}
-
-fn digits(text: &str) -> Option<u64> {
-    text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()))
+    groups.concat().parse().ok().filter(|_| is_grouped && !text.starts_with('+'))
 }
 
 #[cfg(test)]
@@ -106,11 +78,12 @@ mod tests {
             ("512K", 512_000),
             ("1,024 bytes", 1024),
             ("64", 64 << 20),
+            ("0.5", 1 << 19),
         ] {
-            assert_eq!(parse_size(text, 1 << 20), Ok(bytes), "{text}");
+            assert_eq!(parse_size(text, "MiB"), Ok(bytes), "{text}");
         }
-        for text in ["", "GiB", "-1", "+1", "1,5 GB", "1.", "1.2.3", "8 gigs", "8 GiB 2", "99999 PiB", "８"] {
-            assert!(parse_size(text, 1).is_err(), "{text}");
+        for text in ["", "GiB", "-1", "+1", "1,5 GB", "1e5", "1.2.3", "8 gigs", "8 GiB 2", "99999 PiB", "８"] {
+            assert!(parse_size(text, "B").is_err(), "{text}");
         }
     }
 

@@ -1,9 +1,7 @@
 //! Converts points in time to Unix seconds for protocol messages, and to human-readable text.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
-/// The start of the year 10000, which RFC 3339 cannot represent.
-const NEVER: u64 = 253_402_300_800;
+use jiff::Timestamp;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Returns the seconds since 1970, or zero for an earlier time.
 #[must_use]
@@ -17,13 +15,11 @@ pub fn unix_milliseconds(time: SystemTime) -> u64 {
     u64::try_from(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Formats seconds since 1970 as an RFC 3339 timestamp.
+/// Formats seconds since 1970 as an RFC 3339 timestamp, or as `never` from the end of the year 9999 on.
 #[must_use]
 pub fn date(seconds: u64) -> String {
-    if seconds >= NEVER {
-        return "never".to_owned();
-    }
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds)).to_string()
+    let time = i64::try_from(seconds).ok().and_then(|seconds| Timestamp::from_second(seconds).ok());
+    time.map_or_else(|| "never".to_owned(), |time| time.to_string())
 }
 
 /// Says when something expires or has expired.

@@ -167,8 +167,8 @@ impl Setting {
         let is_none = ["none", "off", "unlimited"].contains(&text.trim().to_ascii_lowercase().as_str());
         let value = match self.definition().unit {
             _ if is_none && self.is_optional() => Ok(0),
-            Unit::Bytes => parse_size(text, 1),
-            Unit::Mebibytes => parse_size(text, MIB).map(|bytes| if bytes < MIB { bytes } else { bytes / MIB * MIB }),
+            Unit::Bytes => parse_size(text, "B"),
+            Unit::Mebibytes => parse_size(text, "MiB").map(|bytes| if bytes < MIB { bytes } else { bytes / MIB * MIB }),
             Unit::Milliseconds => parse_duration(text, Some(Duration::from_millis(1))).map(milliseconds),
             Unit::Age => parse_duration(text, None).map(milliseconds),
             Unit::Count => parse_count(text),

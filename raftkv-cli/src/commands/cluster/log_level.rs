@@ -8,7 +8,7 @@ use crate::output::{Output, print_stderr, table, write_table};
 use clap::Args;
 use client::{Error, Member};
 use futures_util::future::join_all;
-use protocol::formats::parse_duration;
+use protocol::formats::{format_duration, parse_duration};
 use protocol::proto::operations::request::Kind;
 use protocol::proto::operations::{LogLevel, LogLevelChange};
 use serde_json::json;
@@ -80,7 +80,7 @@ fn duration(text: &str) -> Result<Duration, String> {
 
 fn print(out: &mut dyn Write, levels: &[(&Member, LogLevel)], format: Format) -> io::Result<()> {
     let fields = |(member, level): &(&Member, LogLevel)| {
-        let remaining = level.remaining_ms.map(|ms| humantime::format_duration(Duration::from_secs(ms.div_ceil(1000))));
+        let remaining = level.remaining_ms.map(|ms| format_duration(Duration::from_secs(ms.div_ceil(1000))));
         [member.name.clone(), level.filter.clone(), remaining.map_or_else(|| "-".to_owned(), |it| it.to_string())]
     };
     match format {

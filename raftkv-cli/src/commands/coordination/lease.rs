@@ -11,6 +11,7 @@ use bytes::Bytes;
 use clap::Subcommand;
 use client::{Client, LeaseInfo, NewLease, RevokedLease};
 use protocol::formats;
+use protocol::formats::format_duration;
 use serde_json::{Value, json};
 use std::io::{self, Write};
 use std::time::Duration;
@@ -82,7 +83,7 @@ pub(crate) async fn run(command: LeaseCommand, globals: &Globals) -> Result<(), 
         LeaseCommand::KeepAlive { id, once: true } => {
             let ttl = client.keep_lease_alive(id).await?;
             let object = json!({ "id": id, "ttl_ms": milliseconds(ttl) });
-            print_result(globals, humantime::format_duration(ttl), &object)
+            print_result(globals, format_duration(ttl), &object)
         }
         LeaseCommand::KeepAlive { id, once: false } => keep_alive(&client, id, globals).await,
         LeaseCommand::Show { id } => show(&client, id, globals).await,
@@ -110,7 +111,7 @@ async fn keep_alive(client: &Client, id: u64, globals: &Globals) -> Result<(), F
     let lease = client.hold_lease(id).await?;
     print_stderr(&format!(
         "lease {id} is kept alive with a TTL of {}; press Ctrl-C to stop",
-        humantime::format_duration(lease.ttl())
+        format_duration(lease.ttl())
     ));
     tokio::select! {
         loss = lease.lost() => Err(Failure::of_lease_loss(&format!("lease {id}"), &loss, connect::endpoints_text(globals))),
@@ -166,7 +167,7 @@ fn durations_for(output: &Output) -> Show {
 }
 
 fn in_tenths(duration: Duration) -> String {
-    humantime::format_duration(Duration::from_millis(milliseconds(duration) / 100 * 100)).to_string()
+    format_duration(Duration::from_millis(milliseconds(duration) / 100 * 100))
 }
 
 fn print_one(out: &mut dyn Write, lease: &LeaseInfo, keys: &[Bytes], format: Format, show: Show) -> io::Result<()> {

@@ -13,6 +13,7 @@ use crate::quoting::quoted;
 use clap::Args;
 use client::{Client, Error, Lock, LockError, LockGuard};
 use protocol::formats;
+use protocol::formats::parse_exact_duration;
 use serde_json::json;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
@@ -73,11 +74,11 @@ pub(crate) struct LockArguments {
     #[arg(long = "try", conflicts_with = "wait")]
     pub(crate) only_try: bool,
     /// The maximum time to wait, such as 1m; then exit with code 4. By default, there is no limit
-    #[arg(long, value_name = "DURATION", value_parser = options::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_exact_duration)]
     pub(crate) wait: Option<Duration>,
     /// How long the command may take to exit after the lock is lost, or after SIGTERM or SIGHUP was
     /// forwarded
-    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = options::duration, requires = "command")]
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = parse_exact_duration, requires = "command")]
     pub(crate) grace: Duration,
     /// The command and its arguments
     #[arg(last = true, value_name = "CMD")]

@@ -178,7 +178,7 @@ async fn list(client: &Client, globals: &Globals) -> Result<Vec<Quota>, Failure>
 }
 
 fn size(text: &str) -> Result<u64, String> {
-    parse_size(text, 1)
+    parse_size(text, "B")
 }
 
 fn print(quotas: &[Quota], globals: &Globals) -> Result<(), Failure> {

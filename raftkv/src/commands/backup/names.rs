@@ -9,9 +9,8 @@
 //! The first two have the suffix `.age` if they are encrypted.
 
 use backup::Contents;
-use protocol::formats::unix_milliseconds;
+use jiff::Timestamp;
 use std::ops::RangeInclusive;
-use std::time::SystemTime;
 
 /// The name of a full backup. Backups are ordered by revision first, because a clock may have been wrong.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,7 +31,7 @@ pub(in crate::commands) enum Part {
 
 impl BackupName {
     pub(super) fn new(contents: &Contents, is_encrypted: bool) -> BackupName {
-        let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string().replace(['-', ':'], "");
+        let time = format!("{:.3}", Timestamp::now()).replace(['-', ':'], "");
         BackupName { cluster: contents.cluster.clone(), revision: contents.revision, time, is_encrypted }
     }
 
@@ -57,10 +56,7 @@ impl BackupName {
 
     /// Returns when the backup was taken, by the clock of the machine that took it.
     pub(in crate::commands) fn time_ms(&self) -> u64 {
-        let part = |range: std::ops::Range<usize>| self.time.get(range).unwrap_or_default();
-        let text =
-            format!("{}-{}-{}:{}:{}", part(0..4), part(4..6), part(6..11), part(11..13), part(13..self.time.len()));
-        humantime::parse_rfc3339(&text).map_or(0, unix_milliseconds)
+        self.time.parse::<Timestamp>().map_or(0, |time| time.as_millisecond().try_into().unwrap_or(0))
     }
 
     pub(in crate::commands) fn full(&self) -> String {

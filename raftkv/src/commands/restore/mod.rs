@@ -15,6 +15,7 @@ use anyhow::{Context, anyhow};
 use backup::Contents;
 use etcd::EtcdSource;
 use indicatif::{ProgressBar, ProgressFinish};
+use jiff::Timestamp;
 use new_start::NewStartArguments;
 use old_ca::OldCa;
 use pki::NewDirectory;
@@ -27,7 +28,7 @@ use replica::errors::exit::{UNSAFE, USAGE};
 use source::{Selection, Source};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use storage::identity::{DataDirectory, Identity};
 use storage::state::{
     AuditSettings, RocksEngine, RocksOptions, StateError, StateMachine, StateStore, StoreError, Summary,
@@ -331,12 +332,10 @@ fn print_other_roots(prepared: &Prepared) {
 
 /// With a wrong clock, no other machine would accept the new certificates.
 fn check_clock(created: &str) -> Result<(), Failure> {
-    let now = SystemTime::now();
-    if humantime::parse_rfc3339(created).is_ok_and(|created| created > now + CLOCK_SKEW_MAX || now > created + AGE_MAX)
-    {
-        let now = humantime::format_rfc3339_seconds(now);
+    let now = Timestamp::now();
+    if created.parse().is_ok_and(|created: Timestamp| !(now - AGE_MAX..=now + CLOCK_SKEW_MAX).contains(&created)) {
         let cause = anyhow!(
-            "the backup was taken {created}, but this machine's clock says {now}; set the clock, or pass \
+            "the backup was taken {created}, but this machine's clock says {now:.0}; set the clock, or pass \
              --trust-clock if it is correct"
         );
         return Err(Failure::new(UNSAFE, cause));

@@ -12,6 +12,7 @@ use super::node::NodeArguments;
 use super::start::watchdog::Watchdog;
 use anyhow::{Context, anyhow, bail};
 use client::hang_up::HangUps;
+use jiff::Timestamp;
 use pki::CredentialsError;
 use raftkv::config::{Configuration, LogFormat};
 use raftkv::log_output::{self, LogOutput};
@@ -24,7 +25,7 @@ use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::pin::{Pin, pin};
 use std::process::Command;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::MissedTickBehavior;
@@ -249,7 +250,7 @@ async fn release_memory() {
 /// network. So the node waits for a certificate that is not valid yet. It does not wait for an
 /// expired one, which stays expired.
 fn warn_that_clock_is_behind(cause: &CredentialsError, has_warned: &mut bool) {
-    let now = humantime::format_rfc3339_seconds(SystemTime::now());
+    let now = format!("{:.0}", Timestamp::now());
     if !*has_warned {
         tracing::warn!("{cause}: the clock says {now}; the node starts as soon as the certificate is valid");
         *has_warned = true;

@@ -19,7 +19,7 @@ pub(crate) fn record(cluster: &Cluster, transcript: &mut Transcript, line: &str)
     let said: String = said.split_inclusive('\n').filter(|line| !line.starts_with("waiting: ")).collect();
     let all = format!("{} {said}", String::from_utf8_lossy(&output.stdout));
     let words = all.split(|character: char| !character.is_ascii_alphanumeric() && !"-:".contains(character));
-    for date in words.filter(|word| humantime::parse_rfc3339(word).is_ok()) {
+    for date in words.filter(|word| word.parse::<jiff::Timestamp>().is_ok()) {
         transcript.replace(date, "TIME");
     }
     output.stderr = said.into_bytes();

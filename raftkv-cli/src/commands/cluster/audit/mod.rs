@@ -15,7 +15,7 @@ use auditor::Auditor;
 use clap::{Args, Subcommand};
 use client::audit::{INTERVAL_MAX, INTERVAL_MIN};
 use client::proof::{DoubleVote, Trust};
-use humantime::format_duration;
+use protocol::formats::format_duration;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};

@@ -13,8 +13,9 @@ use crate::output::{Output, print_stderr, table, write_table};
 use clap::{Args, Subcommand};
 use nodes::Nodes;
 use pki::authority_directory::AuthorityDirectory;
-use pki::lifetime;
+use pki::check_lifetime;
 use protocol::formats::date;
+use protocol::formats::parse_exact_duration;
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -63,7 +64,7 @@ struct SigningArguments {
     ca_dir: Option<PathBuf>,
     /// The lifetime of the nodes' certificates, or of those in --dir [default: a node's current
     /// lifetime, and two years for a client]
-    #[arg(long, value_name = "DURATION", value_parser = lifetime)]
+    #[arg(long, value_name = "DURATION", value_parser = |text: &str| parse_exact_duration(text).and_then(check_lifetime))]
     valid_for: Option<Duration>,
 }
 

@@ -5,7 +5,7 @@ use crate::connection::globals::{Format, Globals};
 use crate::failure::Failure;
 use crate::formats::import::{self, Options, Pair, Problem, Summary};
 use crate::output::{Output, print_stderr, printable, table, write_table};
-use protocol::formats::{key_field, value_field};
+use protocol::formats::{format_duration, key_field, value_field};
 use serde_json::{Value, json};
 use std::io::{self, Read, Write};
 
@@ -88,5 +88,5 @@ impl Preview {
 }
 
 fn ttl_of(pair: &Pair) -> Option<String> {
-    pair.ttl.map(|ttl| humantime::format_duration(ttl).to_string())
+    pair.ttl.map(format_duration)
 }

@@ -8,6 +8,7 @@
 use crate::commands::tell;
 use anyhow::Chain;
 use object_store::client::HttpError;
+use protocol::formats::format_duration;
 use std::time::{Duration, Instant};
 
 /// A request is repeated for this long after its first failure. The node keeps the snapshot of an
@@ -46,7 +47,7 @@ impl Backoff {
     /// Reports the error and waits. Returns false if no further attempt should be made.
     pub(super) async fn pause_after(&mut self, error: &object_store::Error) -> bool {
         let Some(pause) = self.next_pause(Instant::now()) else { return false };
-        tell(&format!("{}; retrying in {}", describe(error), humantime::format_duration(pause)));
+        tell(&format!("{}; retrying in {}", describe(error), format_duration(pause)));
         tokio::time::sleep(pause).await;
         true
     }

@@ -7,6 +7,7 @@ use super::REPLICAS;
 use super::api_server::ApiServer;
 use super::pruning::belongs_to;
 use anyhow::ensure;
+use jiff::Timestamp;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -41,8 +42,10 @@ impl Volume {
     }
 
     fn was_created_for(&self, pod: &Value) -> bool {
-        let created = |it: &Value| humantime::parse_rfc3339(it["metadata"]["creationTimestamp"].as_str()?).ok();
-        created(&self.claim).zip(created(pod)).is_some_and(|(claim, pod)| pod <= claim + CREATION_GAP_MAX)
+        let created = |it: &Value| it["metadata"]["creationTimestamp"].as_str()?.parse::<Timestamp>().ok();
+        created(&self.claim)
+            .zip(created(pod))
+            .is_some_and(|(claim, pod)| pod <= claim || pod.duration_since(claim).unsigned_abs() <= CREATION_GAP_MAX)
     }
 }
 
