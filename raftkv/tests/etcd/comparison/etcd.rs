@@ -24,7 +24,7 @@ use wire::watch_request::RequestUnion;
 pub struct Etcd {
     /// `None` if another part of the test started the process.
     _process: Option<Ended>,
-    channel: Channel,
+    pub channel: Channel,
     /// The endpoint, for use by other clients.
     pub endpoint: String,
     /// The code and message of the last error.

@@ -40,6 +40,7 @@ mod etcd;
 mod etcdctl;
 mod operation;
 mod raftkv;
+mod range_streams;
 mod restrictions;
 mod watching;
 

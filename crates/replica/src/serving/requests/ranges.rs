@@ -62,12 +62,17 @@ pub fn is_filtered(request: &wire::ScanRequest) -> bool {
 }
 
 /// An iterator over the chunks of a scan's response. It ends after the first error.
+///
+/// The chunk with the last key is the last chunk. As with etcd's `RangeStream`, a client that has all the
+/// keys that it asked for therefore has the count too. Kubernetes reads no further.
 #[derive(Debug)]
 pub struct ScanReplies<E: Engine = RocksEngine> {
     range: wire::KeyRange,
     /// The newest revision when the scan began.
     newest: u64,
     pairs: Pairs<E>,
+    /// The first key-value pair of the next chunk.
+    ahead: Option<KeyValue>,
     /// The number of key-value pairs sent so far, or the result of a count.
     count: u64,
     count_total: bool,
@@ -131,6 +136,7 @@ impl<E: Engine> ScanReplies<E> {
             range,
             newest,
             pairs,
+            ahead: None,
             count,
             count_total,
             is_filtered: is_filtered(request),
@@ -148,11 +154,15 @@ impl<E: Engine> ScanReplies<E> {
     /// Returns the next chunk, which may be the last.
     fn chunk(&mut self) -> Result<wire::ScanReply, ReadError> {
         let (mut kvs, mut bytes) = (Vec::new(), 0);
-        while bytes < CHUNK_BYTES && kvs.len() < self.chunk_pairs_max {
-            let Some(kv) = self.pairs.next()? else { return self.last(kvs) };
+        self.ahead = loop {
+            let next = if self.ahead.is_some() { self.ahead.take() } else { self.pairs.next()? };
+            let Some(kv) = next else { return self.last(kvs) };
+            if bytes >= CHUNK_BYTES || kvs.len() >= self.chunk_pairs_max {
+                break Some(kv);
+            }
             bytes += kv.key.len() + kv.value.len() + PAIR_OVERHEAD_BYTES;
             kvs.push(key_value(kv));
-        }
+        };
         self.count += kvs.len() as u64;
         Ok(wire::ScanReply { header: self.header(), kvs, last: false, count: 0, more: false, total: None })
     }
@@ -311,6 +321,21 @@ mod tests {
             assert_eq!((keys.concat(), last.count, last.more, last.total), ("bc".to_owned(), 2, true, Some(5)));
             let (keys, last) = scan(wire::ScanRequest { limit: 3, count_total: false, ..request });
             assert_eq!((keys.concat(), last.count, last.more, last.total), ("bcd".to_owned(), 3, false, None));
+        }
+    }
+
+    #[test]
+    fn the_chunk_with_the_last_key_is_the_last_chunk() {
+        let chunks = |limit, sort_by: wire::SortBy, pairs_max| {
+            let request = wire::ScanRequest { limit, sort_by: sort_by.into(), ..wire::ScanRequest::default() };
+            let replies = ScanReplies::new(&state(), &wire::KeyRange::default(), &request).unwrap();
+            let replies = replies.with_chunk_pairs_max(pairs_max).map(Result::unwrap);
+            replies.map(|reply| (reply.kvs.len(), reply.last)).collect::<Vec<_>>()
+        };
+        for sort_by in [wire::SortBy::Key, wire::SortBy::Value] {
+            assert_eq!(chunks(0, sort_by, 5), [(5, true)]);
+            assert_eq!(chunks(4, sort_by, 2), [(2, false), (2, true)]);
+            assert_eq!(chunks(0, sort_by, 2), [(2, false), (2, false), (1, true)]);
         }
     }
 

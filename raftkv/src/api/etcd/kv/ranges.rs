@@ -77,7 +77,7 @@ impl EtcdApi {
         if is_whole { Ok(answer) } else { Err(request_too_large()) }
     }
 
-    /// Streams the response in pieces. Only the last piece has a header and the count.
+    /// Streams the response in pieces. Only the piece with the last key has a header and the count.
     pub(crate) async fn stream_range(&self, request: RangeRequest) -> Result<Messages<RangeStreamResponse>, Status> {
         // etcd rejects only a sort order that is set explicitly.
         let has_order = request.sort_order() != SortOrder::None;
