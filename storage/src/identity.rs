@@ -10,6 +10,7 @@
 //! state, and contradict its earlier votes and acknowledgements.
 
 use crate::durable::{read_sealed, seal, sync_directory, write_durably};
+use crate::private;
 use raft::NodeId;
 use rustix::fs::{FlockOperation, flock};
 use std::fmt::Write as _;
@@ -253,7 +254,7 @@ fn read_identity(path: &Path) -> Result<Identity, DirectoryError> {
 /// their error message.
 fn lock(path: &Path) -> Result<File, DirectoryError> {
     if !path.try_exists().map_err(io_error("look at", path))? {
-        fs::create_dir(path).map_err(io_error("create", path))?;
+        private::directory().create(path).map_err(io_error("create", path))?;
         if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             sync_directory(parent).map_err(io_error("fsync", parent))?;
         }

@@ -7,5 +7,6 @@ pub mod durable;
 pub mod format;
 pub mod identity;
 pub mod payload;
+pub mod private;
 pub mod state;
 pub mod wal;

@@ -171,10 +171,8 @@ fn set(item: &mut Item, text: &str) {
 
 fn write_note(note: &MovesNote, data: &Path, moves: &[Move]) -> std::io::Result<()> {
     note.write(moves)?;
-    // Changing the configuration may require root, but the node must own this file.
-    std::os::unix::fs::chown(
-        data.join(moves::FILE_NAME),
-        rustix::process::geteuid().is_root().then_some(data.metadata()?.uid()),
-        None,
-    )
+    // Changing the configuration may require root, but the node must own this file. It need not own its directory.
+    let owner =
+        rustix::process::geteuid().is_root().then_some(data.join("LOCK").metadata().or_else(|_| data.metadata())?);
+    std::os::unix::fs::chown(data.join(moves::FILE_NAME), owner.map(|owner| owner.uid()), None)
 }

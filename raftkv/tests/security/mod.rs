@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 mod access_log;
+mod file_modes;
 mod identity;
 mod matrix;
 mod restarts;

@@ -28,6 +28,7 @@ use super::engine::rocks::{RocksEngine, RocksOptions};
 use super::error::StateError;
 use super::machine::{Bootstrap, StateMachine};
 use crate::durable::{read_sealed, seal, sync_directory, sync_tree, write_durably};
+use crate::private;
 use raft::{LogPosition, Membership};
 use std::fs;
 use std::io;
@@ -158,7 +159,7 @@ impl StateStore {
     pub fn create_from(directory: &Path, original: &Path) -> Result<(), StoreError> {
         let path = database(directory, 1);
         let copy = || {
-            fs::create_dir_all(&path)?;
+            private::directory().recursive(true).create(&path)?;
             for entry in fs::read_dir(original)? {
                 let entry = entry?;
                 fs::copy(entry.path(), path.join(entry.file_name()))?;
@@ -196,7 +197,7 @@ impl StateStore {
     pub fn prepare_incoming(&self) -> Result<PathBuf, StoreError> {
         let path = self.directory.join(INCOMING);
         remove_if_exists(&path)?;
-        fs::create_dir(&path).map_err(io_error("create", &path))?;
+        private::directory().create(&path).map_err(io_error("create", &path))?;
         sync_directory(&self.directory).map_err(io_error("fsync", &self.directory))?;
         Ok(path)
     }
@@ -311,7 +312,7 @@ impl StateStore {
 fn create(directory: &Path, options: &RocksOptions, bootstrap: &Bootstrap) -> Result<(), StoreError> {
     let creating = directory.with_extension("creating");
     remove_if_exists(&creating)?;
-    fs::create_dir(&creating).map_err(io_error("create", &creating))?;
+    private::directory().create(&creating).map_err(io_error("create", &creating))?;
     let path = database(&creating, 1);
     let engine = RocksEngine::create(&path, options).map_err(StateError::from);
     let machine = engine.and_then(|engine| StateMachine::open(engine, bootstrap));

@@ -1,6 +1,7 @@
 //! The log's interface to files. The simulator implements this interface with a disk that can lose
 //! unflushed data, fail a flush, or be full. The log's tests use that disk too.
 
+use crate::private;
 use parking_lot::Mutex;
 use rustix::fs::{Advice, fadvise, fdatasync, fsync};
 use rustix::io::{pread, pwritev};
@@ -122,7 +123,7 @@ impl RealDisk {
     /// If the operation fails.
     pub fn create(directory: &Path) -> io::Result<RealDisk> {
         if !directory.is_dir() {
-            std::fs::create_dir_all(directory)?;
+            private::directory().recursive(true).create(directory)?;
             if let Some(parent) = directory.parent().filter(|parent| !parent.as_os_str().is_empty()) {
                 fsync(File::open(parent)?)?;
             }
@@ -160,7 +161,7 @@ impl Disk for RealDisk {
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         self.check_writable()?;
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(self.path(name))?;
+        let file = private::file().read(true).write(true).create(true).truncate(true).open(self.path(name))?;
         Ok(Arc::new(RealFile::new(file)))
     }
 

@@ -25,6 +25,7 @@ use replica::startup::recovery::{NodeStorage, Opened, Provisioned, recover};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use storage::identity::{DataDirectory, Identity};
+use storage::private;
 use storage::state::{Bootstrap, RocksEngine, RocksOptions, StateMachine, StateStore, StoreError};
 use storage::wal::disk::{Disk, RealDisk};
 use storage::wal::{LogConfig, RecoveredLog, SegmentedLog};
@@ -75,6 +76,7 @@ pub(crate) fn open_data_directory(
     let path = &config.node.data_dir;
     let identity = Identity { cluster: config.cluster.id.clone(), node: NodeId(config.node.id) };
     let directory = Arc::new(DataDirectory::open_or_create(path, &identity).map_err(StartError::from)?);
+    close_to_other_users(config);
     let unusable = |source| StartError::Directory { path: path.clone(), source };
     let disk = Arc::new(RealDisk::create(path).map_err(unusable)?);
     check_not_diverged(disk.clone(), path)?;
@@ -118,6 +120,20 @@ pub(crate) fn open_data_directory(
         audit,
         refusal,
     })
+}
+
+/// Closes the files that an earlier version, an operator or a copy has left open.
+fn close_to_other_users(config: &Configuration) {
+    let mut open = private::close_data_directory(&config.node.data_dir);
+    let access_logs = config.access_log.path.iter().flat_map(|path| [path.clone(), path.with_added_extension("1")]);
+    open.extend(access_logs.filter(|path| !private::close_file(path)));
+    if let Some(example) = open.first() {
+        tracing::warn!(
+            files = open.len(),
+            example = %example.display(),
+            "other users of this machine have access to files whose mode this node cannot change; run `chmod o-rwx` on them as their owner"
+        );
+    }
 }
 
 struct DataDirectoryStorage<'a> {

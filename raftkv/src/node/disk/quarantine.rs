@@ -5,6 +5,7 @@ use replica::startup::data_loss::Loss;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use storage::private;
 
 /// The maximum number of quarantine directories. After that many losses, an operator must examine
 /// the disk.
@@ -24,7 +25,7 @@ pub fn set_aside(data_dir: &Path, loss: Loss) -> Result<PathBuf, StartError> {
     let free = (1..=DAMAGED_MAX).map(numbered).find(|path| !path.exists());
     let Some(aside) = free else { return Err(StartError::DamagedTooOften { path: data_dir.to_owned() }) };
     let move_all = || {
-        fs::create_dir(&aside)?;
+        private::directory().create(&aside)?;
         for folder in folders(loss) {
             let path = data_dir.join(folder);
             match fs::rename(&path, aside.join(folder)) {
@@ -54,7 +55,7 @@ fn empty_mount(mount: &Path) -> io::Result<String> {
     let free = (1..).map(|number: u32| format!("damaged-{number}")).find(|name| !mount.join(name).exists());
     let name = free.expect("there are more numbers than folders");
     let inner = mount.join(&name);
-    fs::create_dir(&inner)?;
+    private::directory().create(&inner)?;
     for entry in fs::read_dir(mount)? {
         let entry = entry?;
         // Any directories here were quarantined earlier, or belong to the file system.

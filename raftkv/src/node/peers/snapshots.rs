@@ -50,7 +50,7 @@ impl LocalSnapshots {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
             Ok(()) | Err(_) => {}
         }
-        std::fs::create_dir_all(folder)?;
+        storage::private::directory().recursive(true).create(folder)?;
         let open = Mutex::new(BTreeMap::new());
         Ok(LocalSnapshots { state, folder: folder.to_owned(), open, number: AtomicU64::new(1), metrics, findings })
     }

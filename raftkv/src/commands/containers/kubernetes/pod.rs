@@ -22,6 +22,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use storage::identity::Identity;
+use storage::private;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The directories in the volume: that of the node, one that is being created, and that of a former member.
@@ -203,7 +204,7 @@ fn listed(member: client::Member) -> Member {
 fn create_node(arguments: &Arguments, issuer: &Issuer, id: u64, situation: &Situation) -> Result<(), Failure> {
     let [node, unfinished, removed] = [NODE, UNFINISHED, REMOVED].map(|name| arguments.volume.join(name));
     let cannot_write = || format!("cannot write to the volume at {}", arguments.volume.display());
-    remove(&unfinished).and_then(|()| fs::create_dir(&unfinished)).with_context(cannot_write)?;
+    remove(&unfinished).and_then(|()| private::directory().create(&unfinished)).with_context(cannot_write)?;
     let as_config = |it: &Member| MemberConfig {
         id: it.id,
         name: it.name.clone(),
@@ -246,7 +247,8 @@ fn create_node(arguments: &Arguments, issuer: &Issuer, id: u64, situation: &Situ
                  a backup\" in docs/operations/containers.md",
             );
             let data = unfinished.join("data");
-            fs::create_dir(&data)
+            private::directory()
+                .create(&data)
                 .and_then(|()| pki::atomic_file::replace(&data.join(FIRST_START), ""))
                 .with_context(cannot_write)?;
         }
