@@ -1,7 +1,8 @@
 //! Bearer tokens, which let a program that has no certificate authenticate to the HTTP API.
 //!
 //! A token has the form `raftkv_ID_SECRET`. For each token, the store keeps a row with a hash of
-//! the secret, under a key with the prefix [`KEYS`]. The token expires with the row's lease.
+//! the secret, under a key with the prefix [`KEYS`]. The row's lease removes it after the
+//! token has expired.
 
 use crate::describe_holder;
 use bytes::Bytes;
@@ -71,14 +72,17 @@ impl TokenRow {
         (id.clone(), format!("{MARK}_{id}_{secret}"), TokenRow { name, created_by, expires, sha256: hash(&secret) })
     }
 
-    /// Returns whether the secret belongs to this token. Only hashes are compared, so the timing
-    /// reveals nothing about the secret.
+    /// Returns whether the secret belongs to this token, and the token has not expired at this time in Unix
+    /// seconds. Only hashes are compared, so the timing reveals nothing about the secret.
+    ///
+    /// The row can outlive the token. Its lease does not count down while the cluster is down, and starts again
+    /// after a restore.
     #[must_use]
-    pub fn is_of(&self, secret: &str) -> bool {
-        self.sha256 == hash(secret)
+    pub fn accepts(&self, secret: &str, now_seconds: u64) -> bool {
+        self.sha256 == hash(secret) && now_seconds <= self.expires
     }
 
-    /// Restricts the token to metrics and health. [`is_of`](TokenRow::is_of) rejects it afterwards.
+    /// Restricts the token to metrics and health. [`accepts`](TokenRow::accepts) rejects it afterwards.
     #[must_use]
     pub fn for_metrics(self) -> TokenRow {
         TokenRow { sha256: format!("{METRICS_MARK}{}", self.sha256), ..self }
@@ -105,7 +109,7 @@ mod tests {
         let (found, secret) = parse(&token).unwrap();
         assert_eq!(found, id);
         let altered = format!("{}{}", if secret.starts_with('0') { '1' } else { '0' }, &secret[1..]);
-        assert!(row.is_of(secret) && !row.is_of(&altered) && !row.sha256.contains(secret));
+        assert!(row.accepts(secret, 0) && !row.accepts(&altered, 0) && !row.sha256.contains(secret));
         for wrong in ["", "raftkv_1_2", &token[1..], &token[..token.len() - 1], &token.replace('_', "/")] {
             assert_eq!(parse(wrong), None, "{wrong}");
         }

@@ -109,11 +109,7 @@ impl<'a> Invitation<'a> {
         let found =
             call!(invitations, Requester::Node, Get(Get::new(key_of(id)).into_wire()))?.kv.ok_or_else(unknown)?;
         let row = serde_json::from_slice(&found.value).ok().filter(|row: &InvitationRow| {
-            // The lease alone is not enough, because it does not count down while the cluster is
-            // down.
-            row.token.is_of(secret)
-                && row.cluster == invitations.cluster
-                && row.token.expires >= unix_seconds(SystemTime::now())
+            row.token.accepts(secret, unix_seconds(SystemTime::now())) && row.cluster == invitations.cluster
         });
         Ok(Invitation { invitations, key: found.key, revision: found.mod_revision, row: row.ok_or_else(unknown)? })
     }

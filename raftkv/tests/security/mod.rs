@@ -8,3 +8,4 @@ mod matrix;
 mod restarts;
 mod revocation;
 pub(crate) mod revocation_lists;
+mod tokens;

@@ -71,11 +71,14 @@ impl<H: GateHost> Gate<H> {
             found = look_up().await?;
         }
         let unknown = "this token has expired, was revoked, or belongs to another cluster; create a new token with `raftkv-cli token create`";
-        let row = serde_json::from_slice::<TokenRow>(&found.ok_or_else(|| invalid(unknown))?.value).ok();
+        let row = found.and_then(|found| serde_json::from_slice::<TokenRow>(&found.value).ok());
+        let now_seconds = self.host().wall_clock_ms() / 1000;
         match (row.as_ref().and_then(TokenRow::as_metrics_token), row) {
-            (Some(row), _) if row.is_of(secret) => Ok(Principal::Monitor(row.name.into())),
-            (None, Some(row)) if row.is_of(secret) => prepared.map(|()| Principal::User(row.name.into())),
-            _ => Err(invalid("this token is invalid")),
+            (Some(row), _) if row.accepts(secret, now_seconds) => Ok(Principal::Monitor(row.name.into())),
+            (None, Some(row)) if row.accepts(secret, now_seconds) => {
+                prepared.map(|()| Principal::User(row.name.into()))
+            }
+            _ => Err(invalid(unknown)),
         }
     }
 

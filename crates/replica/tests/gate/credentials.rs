@@ -94,6 +94,21 @@ fn a_fresh_token_works_at_a_member_that_is_behind() {
 }
 
 #[test]
+fn a_token_expires_even_if_its_row_remains() {
+    let expiring: [fn(TokenRow) -> TokenRow; 2] =
+        [|row| TokenRow { expires: 60, ..row }, |row| TokenRow { expires: 60, ..row.for_metrics() }];
+    for restrict in expiring {
+        let node = Node::new();
+        let token = commit_token(&node, "guest", restrict);
+        node.script().wall_clock_ms = MINUTE_MS;
+        assert!(node.run(node.gate.bearer(&token, Operation::Metrics)).is_ok());
+        node.script().wall_clock_ms = MINUTE_MS + 1000;
+        let refusal = node.run(node.gate.bearer(&token, Operation::Metrics));
+        assert!(matches!(refusal, Err(Refusal::Unauthenticated(why)) if why.contains("expired")));
+    }
+}
+
+#[test]
 fn a_fresh_login_works_at_a_member_that_is_behind() {
     let issuer = Node::new();
     issuer.commit_user("new", &[]);

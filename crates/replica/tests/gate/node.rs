@@ -56,6 +56,7 @@ pub(super) enum Leader {
 #[derive(Default)]
 pub(super) struct Script {
     pub(super) now: Duration,
+    pub(super) wall_clock_ms: u64,
     pub(super) leader: Leader,
     /// The rate is exceeded before this time.
     pub(super) rate_exceeded_until: Duration,
@@ -311,7 +312,7 @@ impl ServiceHost for Host {
     }
 
     fn wall_clock_ms(&self) -> u64 {
-        0
+        self.script.lock().wall_clock_ms
     }
 
     fn at_wall_clock(&self, _time_ms: u64, then: impl FnOnce() + Send + 'static) {
