@@ -3,14 +3,15 @@
 use super::Etcd;
 use super::connection::{has_no_access_control, is_denied};
 use crate::failure::Failure;
-use client::{Permission, Range};
-use etcd_api::authpb::{self, permission};
+use client::{Permission, Role};
 use etcd_api::etcdserverpb::{
     AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleListRequest, AuthRoleListResponse, AuthStatusRequest,
     AuthStatusResponse, AuthUserGetRequest, AuthUserGetResponse, AuthUserListRequest, AuthUserListResponse,
     AuthenticateRequest, AuthenticateResponse,
 };
 use futures_util::stream::{StreamExt, iter};
+use protocol::migration::permissions;
+use protocol::proto::client as wire;
 use std::collections::BTreeMap;
 use tonic::{Code, Status};
 
@@ -90,7 +91,8 @@ async fn read_definitions(etcd: &Etcd) -> Result<Definitions, Status> {
     };
     let permissions_of = async |role| {
         let role: AuthRoleGetResponse = etcd.call("Auth/RoleGet", AuthRoleGetRequest { role }).await?;
-        Ok(role.perm.into_iter().filter_map(permission_of).collect())
+        let permissions = permissions::from_etcd(role.perm.into_iter().map(|it| (it.perm_type, it.key, it.range_end)));
+        Ok(Role::from(wire::Role { permissions, ..wire::Role::default() }).permissions)
     };
     Ok(Definitions { users: read_each(users, roles_of).await?, roles: read_each(roles, permissions_of).await? })
 }
@@ -110,17 +112,4 @@ async fn read_each<T>(
         }
     }
     Ok(found)
-}
-
-/// Returns `None` for a permission that covers no key, which old versions of etcd accepted.
-fn permission_of(granted: authpb::Permission) -> Option<Permission> {
-    let (read, write) = (granted.perm_type() != permission::Type::Write, granted.perm_type() != permission::Type::Read);
-    let range = match &granted.range_end[..] {
-        [] => Range::key(granted.key),
-        // The key `\0` is the first key, so this means all keys.
-        [0] if granted.key == [0][..] => Range::all(),
-        [0] => Range::from(granted.key),
-        _ => Range::between(granted.key, granted.range_end),
-    };
-    (!range.is_empty()).then_some(Permission { range, read, write })
 }

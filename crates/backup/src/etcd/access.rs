@@ -8,10 +8,6 @@ const BYTES_MAX: usize = 16 << 20;
 /// Bounds the number of tiny records, each of which takes more memory than its encoding.
 const RECORD_BYTES: usize = 256;
 
-const READ: i32 = 0;
-const WRITE: i32 = 1;
-const READ_AND_WRITE: i32 = 2;
-
 /// The access control of etcd.
 #[derive(Debug, Default)]
 #[non_exhaustive]
@@ -37,18 +33,18 @@ pub struct EtcdUser {
     pub roles: Vec<String>,
 }
 
-/// The rights of a role in a range of keys that is not empty.
-#[derive(Debug)]
-#[non_exhaustive]
+/// A permission as etcd has stored it, which may allow nothing.
+#[derive(prost::Message)]
 pub struct EtcdPermission {
+    /// A value of `authpb.Permission.Type`.
+    #[prost(int32, tag = "1")]
+    pub kind: i32,
     /// The first key.
-    pub start: Vec<u8>,
-    /// The first key after the range, if there is such a key.
-    pub end: Option<Vec<u8>>,
-    /// Whether the keys may be read.
-    pub read: bool,
-    /// Whether the keys may be written.
-    pub write: bool,
+    #[prost(bytes = "vec", tag = "2")]
+    pub key: Vec<u8>,
+    /// The end of the range, in etcd's notation.
+    #[prost(bytes = "vec", tag = "3")]
+    pub range_end: Vec<u8>,
 }
 
 impl EtcdSnapshot {
@@ -83,7 +79,7 @@ impl EtcdSnapshot {
         self.visit("authRoles", |_, record| {
             count(record)?;
             let Role { name, permissions } = decode(record)?;
-            access.roles.insert(name, permissions.into_iter().filter_map(Permission::convert).collect());
+            access.roles.insert(name, permissions);
             Ok(())
         })?;
         Ok(access)
@@ -113,31 +109,5 @@ struct Role {
     #[prost(string, tag = "1")]
     name: String,
     #[prost(message, repeated, tag = "2")]
-    permissions: Vec<Permission>,
-}
-
-#[derive(prost::Message)]
-struct Permission {
-    #[prost(int32, tag = "1")]
-    kind: i32,
-    #[prost(bytes = "vec", tag = "2")]
-    key: Vec<u8>,
-    #[prost(bytes = "vec", tag = "3")]
-    range_end: Vec<u8>,
-}
-
-impl Permission {
-    /// Returns `None` for a permission that allows nothing, which old versions of etcd accepted.
-    fn convert(self) -> Option<EtcdPermission> {
-        let read = matches!(self.kind, READ | READ_AND_WRITE);
-        let write = matches!(self.kind, WRITE | READ_AND_WRITE);
-        let end = match &self.range_end[..] {
-            [] => Some([&self.key[..], &[0]].concat()),
-            [0] => None,
-            _ => Some(self.range_end),
-        };
-        let start = self.key;
-        let allows_anything = (read || write) && end.as_ref().is_none_or(|end| start < *end);
-        allows_anything.then_some(EtcdPermission { start, end, read, write })
-    }
+    permissions: Vec<EtcdPermission>,
 }

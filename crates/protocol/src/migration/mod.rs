@@ -5,3 +5,4 @@ pub mod cut_over;
 pub mod fence;
 pub mod notes;
 pub mod passwords;
+pub mod permissions;

@@ -6,7 +6,6 @@
 use super::EtcdApi;
 use super::call::reply;
 use super::errors;
-use super::kv::ranges::range_of;
 use bytes::Bytes;
 use etcd_api::authpb::{Permission, permission};
 use etcd_api::etcdserverpb::{
@@ -17,6 +16,7 @@ use etcd_api::etcdserverpb::{
     AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,
     AuthenticateRequest, AuthenticateResponse,
 };
+use protocol::migration::permissions;
 use protocol::proto::client as wire;
 use tonic::Status;
 use wire::AccessRefusal;
@@ -141,12 +141,7 @@ impl EtcdApi {
     ) -> Result<Changed, Status> {
         let AuthRoleGrantPermissionRequest { name: role, perm } = request;
         let asked = perm.ok_or_else(errors::permission_not_given)?;
-        let kind = asked.perm_type();
-        let permission = wire::Permission {
-            range: Some(range(asked.key, asked.range_end)?),
-            read: kind != permission::Type::Write,
-            write: kind != permission::Type::Read,
-        };
+        let permission = from_etcd(asked).ok_or_else(errors::invalid_auth_management)?;
         let change = Change::GrantPermission(wire::RolePermission { role, permission: Some(permission) });
         self.change_access(change).await
     }
@@ -156,7 +151,8 @@ impl EtcdApi {
         request: AuthRoleRevokePermissionRequest,
     ) -> Result<Changed, Status> {
         let AuthRoleRevokePermissionRequest { role, key, range_end } = request;
-        let permission = wire::Permission { range: Some(range(key, range_end)?), ..wire::Permission::default() };
+        let revoked = Permission { key, range_end, ..Permission::default() };
+        let permission = from_etcd(revoked).ok_or_else(errors::permission_not_granted)?;
         let change = Change::RevokePermission(wire::RolePermission { role, permission: Some(permission) });
         self.change_access(change).await
     }
@@ -202,16 +198,9 @@ fn require_name(name: String, empty: fn() -> Status) -> Result<String, Status> {
     if name.is_empty() { Err(empty()) } else { Ok(name) }
 }
 
-/// Converts the key range of a permission. In a permission, an empty key means the start of the key
-/// space.
-fn range(key: Bytes, range_end: Bytes) -> Result<wire::KeyRange, Status> {
-    if key.is_empty() && range_end == [0][..] {
-        return Ok(wire::KeyRange::default());
-    }
-    let range = range_of(key, range_end).ok();
-    range
-        .filter(|range| range.end.as_ref().is_none_or(|end| *end > range.start))
-        .ok_or_else(errors::invalid_auth_management)
+/// Returns `None` for a permission that allows nothing.
+fn from_etcd(Permission { perm_type, key, range_end }: Permission) -> Option<wire::Permission> {
+    permissions::from_etcd([(perm_type, key, range_end)]).pop()
 }
 
 fn to_etcd_permission(permission: wire::Permission) -> Permission {
@@ -220,7 +209,9 @@ fn to_etcd_permission(permission: wire::Permission) -> Permission {
         (false, true) => permission::Type::Write,
         (_, false) => permission::Type::Read,
     };
-    let wire::KeyRange { start: key, end } = permission.range.unwrap_or_default();
+    let wire::KeyRange { start, end } = permission.range.unwrap_or_default();
+    // In etcd, a permission that starts at the empty key allows nothing. The first key is `\0`.
+    let key = if start.is_empty() && end.as_deref() != Some(&[0]) { Bytes::from_static(&[0]) } else { start };
     let range_end = match end {
         None => Bytes::from_static(&[0]),
         Some(end) if end.split_last() == Some((&0, &key[..])) => Bytes::new(),

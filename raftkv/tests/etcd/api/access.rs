@@ -50,6 +50,29 @@ pub(super) async fn guard(cluster: &Cluster) {
     call(cluster, "auth/enable", json!({})).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_permission_for_all_keys_starts_at_the_first_key_and_not_at_the_empty_key() {
+    let cluster = Cluster::start(1).await;
+    call(&cluster, "auth/role/add", json!({"name": "app"})).await;
+    for (key, end) in [("", "\0"), ("", "m"), ("", ""), ("b", "a")] {
+        let grant = json!({"name": "app", "perm": {"key": bytes(key), "range_end": bytes(end)}});
+        let (_, error) = json(&cluster, "/v3/auth/role/grant", &grant.to_string()).await;
+        assert_eq!(error["message"], "etcdserver: invalid auth management", "{key:?} to {end:?}");
+    }
+    // A client can revoke each permission in the form in which it is shown.
+    for (start, end) in [("", None), ("\0", None), ("", Some("m"))] {
+        let range = client::Range { start: start.into(), end: end.map(Into::into) };
+        let permission = client::Permission { range, read: true, write: false };
+        let grant = client::AccessChange::GrantPermission { role: "app".to_owned(), permission };
+        cluster.client().change_access(grant).await.unwrap();
+        let (key, range_end) = (bytes("\0"), bytes(end.unwrap_or("\0")));
+        let role = async || call(&cluster, "auth/role/get", json!({"role": "app"})).await;
+        assert_eq!(role().await["perm"], json!([{"key": key, "range_end": range_end}]));
+        call(&cluster, "auth/role/revoke", json!({"role": "app", "key": key, "range_end": range_end})).await;
+        assert_eq!(role().await["perm"], Value::Null);
+    }
+}
+
 async fn log_in(cluster: &Cluster, name: &str) -> String {
     let answer = call(cluster, "auth/authenticate", json!({"name": name, "password": name})).await;
     answer["token"].as_str().unwrap().to_owned()

@@ -5,6 +5,7 @@ mod access;
 mod cut_over;
 mod history;
 mod listeners;
+mod permissions;
 mod plain_etcd;
 mod real_etcd;
 mod revisions;

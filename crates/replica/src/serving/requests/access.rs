@@ -110,7 +110,7 @@ impl RequestLimits {
             return Err(error(ErrorCode::Invalid, "a permission must allow reading, writing or both").into());
         }
         let mut granted = self::role(access, role)?.clone();
-        granted.permissions.retain(|other| other.range() != permission.range());
+        granted.permissions.retain(|other| !have_same_keys(other, &permission));
         if granted.permissions.len() >= ROLE_PERMISSIONS_MAX {
             return Err(too_many(&format!("permissions of the role `{role}`"), ROLE_PERMISSIONS_MAX));
         }
@@ -123,7 +123,7 @@ impl RequestLimits {
         let (role, revoked) = (&request.role, self.permission(request)?);
         let mut rest = self::role(access, role)?.clone();
         let before = rest.permissions.len();
-        rest.permissions.retain(|other| other.range() != revoked.range());
+        rest.permissions.retain(|other| !have_same_keys(other, &revoked));
         if rest.permissions.len() == before {
             let message = format!("the role `{role}` has no permission for exactly this range");
             return conflict(AccessRefusal::PermissionNotGranted, message);
@@ -141,6 +141,13 @@ impl RequestLimits {
         let wire::KeyRange { start, end } = permission.range.unwrap_or_default();
         Ok(Permission { start, end, read: permission.read, write: permission.write })
     }
+}
+
+/// No key is empty, so it makes no difference whether a range starts at the empty key or at `\0`. etcd's
+/// clients can name only the second form.
+fn have_same_keys(one: &Permission, other: &Permission) -> bool {
+    let is_first = |permission: &Permission| matches!(permission.start[..], [] | [0]);
+    (one.start == other.start || (is_first(one) && is_first(other))) && one.end == other.end
 }
 
 fn check_name(name: &str, of: &str) -> Result<(), Refused> {

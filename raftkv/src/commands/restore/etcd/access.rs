@@ -6,6 +6,7 @@ use backup::{EtcdAccess, EtcdPermission};
 use protocol::formats::printable;
 use protocol::migration::notes::{BARRED, SET};
 use protocol::migration::passwords::{BCRYPT_COST_MAX, stored_form};
+use protocol::migration::permissions;
 use storage::payload::{AccessChange, AccessRow, Command, MigrationCommand, Permission, Role, User};
 use storage::state::ROOT;
 
@@ -16,10 +17,8 @@ const ADMIN: &str = "admin";
 pub(super) fn restore(access: &EtcdAccess, steps: &mut Steps) -> Result<Vec<String>, Failure> {
     let mut rows = Vec::new();
     let mut notes = Vec::new();
-    for (name, permissions) in &access.roles {
-        let mut permissions: Vec<Permission> = permissions.iter().map(permission).collect();
-        permissions.sort_by(|one, other| (&one.start, &one.end).cmp(&(&other.start, &other.end)));
-        rows.push(AccessRow::Role(name.clone(), Some(Role { permissions })));
+    for (name, granted) in &access.roles {
+        rows.push(AccessRow::Role(name.clone(), Some(role(granted))));
     }
     let mut locked_out = Vec::new();
     for (name, user) in &access.users {
@@ -49,7 +48,11 @@ pub(super) fn restore(access: &EtcdAccess, steps: &mut Steps) -> Result<Vec<Stri
     Ok(notes)
 }
 
-fn permission(granted: &EtcdPermission) -> Permission {
-    let EtcdPermission { start, end, read, write, .. } = granted;
-    Permission { start: start.clone().into(), end: end.clone().map(Into::into), read: *read, write: *write }
+fn role(granted: &[EtcdPermission]) -> Role {
+    let granted = granted.iter().map(|it| (it.kind, it.key.clone().into(), it.range_end.clone().into()));
+    let permissions = permissions::from_etcd(granted).into_iter().map(|permission| {
+        let range = permission.range.unwrap_or_default();
+        Permission { start: range.start, end: range.end, read: permission.read, write: permission.write }
+    });
+    Role { permissions: permissions.collect() }
 }
