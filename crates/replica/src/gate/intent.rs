@@ -27,23 +27,28 @@ impl Intent<'_> {
     /// Returns the rules for this request.
     #[must_use]
     pub fn row(self) -> Row {
+        let Intent::Route(operation) = self else { return self.operation().row() };
+        match operation.row() {
+            // The rate and the slot wait until the request has been read, and its keys are known.
+            row if row.permission == Permission::Roles && row.rate != RateClass::Parts => {
+                Row { rate: RateClass::Parts, slot: Slot::Nothing, ..row }
+            }
+            // A follower forwards this call, and the leader does not see its credential.
+            row if operation == Operation::ChangeMembers => Row { state: Currency::Current, ..row },
+            row => row,
+        }
+    }
+
+    pub(super) fn operation(self) -> Operation {
         match self {
-            Intent::Route(operation) => match operation.row() {
-                // The request enters the gate again once it has been read, and its keys are known.
-                row if row.permission == Permission::Roles && row.rate != RateClass::Parts => {
-                    Row { rate: RateClass::Parts, slot: Slot::Nothing, ..row }
-                }
-                // A follower forwards this call, and the leader does not see its credential.
-                row if operation == Operation::ChangeMembers => Row { state: Currency::Current, ..row },
-                row => row,
-            },
-            Intent::Request(request) => of_request(request).row(),
-            Intent::Get(_) => Operation::Get.row(),
-            Intent::Scan(_) => Operation::Scan.row(),
-            Intent::Watch(_) => Operation::Watch.row(),
-            Intent::Admin(request) => of_admin(request).row(),
-            Intent::Control(request) => of_control(request).row(),
-            Intent::Operate(request) => of_operation(request).row(),
+            Intent::Route(operation) => operation,
+            Intent::Request(request) => of_request(request),
+            Intent::Get(_) => Operation::Get,
+            Intent::Scan(_) => Operation::Scan,
+            Intent::Watch(_) => Operation::Watch,
+            Intent::Admin(request) => of_admin(request),
+            Intent::Control(request) => of_control(request),
+            Intent::Operate(request) => of_operation(request),
         }
     }
 

@@ -105,25 +105,10 @@ impl<H: GateHost> Gate<H> {
         self.0.gets(self.requester(caller), gets.filter_map(count));
     }
 
-    async fn admit(&self, caller: Caller, intent: Intent<'_>, row: Row) -> Result<Ticket<H>, Refusal> {
-        let record = self.host().record(&caller, intent, &row);
-        let slot = self.apply_rules(&caller, intent, &row).await.inspect_err(|refusal| record.finish(Err(refusal)))?;
-        Ok(Ticket::new(Gate(self.0.clone()), caller, row, record, slot))
-    }
-
     /// The waits are boxed, because their size would add to every request.
     async fn apply_rules(&self, caller: &Caller, intent: Intent<'_>, row: &Row) -> Result<Slots, Refusal> {
         self.check_credential(caller, row.permission)?;
-        if self.is_unfit_for(row) {
-            return Err(self.send_elsewhere(caller.api));
-        }
-        match self.charge(caller, row) {
-            // These clients take a refusal as final.
-            Err(_) if matches!(caller.api, Api::Grpc | Api::Maintenance) => {
-                Box::pin(self.host().charge_in_turn(caller)).await?
-            }
-            charged => charged?,
-        }
+        self.take_on(caller, row).await?;
         let slot = self.reserve(caller, row.slot)?;
         // These watches do not wait for a current state themselves, and etcd confirms a watch before it runs.
         let keys = if let Intent::Watch(watch) = intent
@@ -137,6 +122,20 @@ impl<H: GateHost> Gate<H> {
             Box::pin(self.wait_and_check(caller, intent, row, keys)).await?;
         }
         Ok(slot)
+    }
+
+    /// Takes on the work of a request, if this node is fit for it and the caller's rate allows it.
+    async fn take_on(&self, caller: &Caller, row: &Row) -> Result<(), Refusal> {
+        if self.is_unfit_for(row) {
+            return Err(self.send_elsewhere(caller.api));
+        }
+        match self.charge(caller, row) {
+            // These clients take a refusal as final.
+            Err(_) if matches!(caller.api, Api::Grpc | Api::Maintenance) => {
+                Box::pin(self.host().charge_in_turn(caller)).await
+            }
+            charged => charged,
+        }
     }
 
     /// Counts and charges a request that is permitted. Returns `None` if it has been refused.

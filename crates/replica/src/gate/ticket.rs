@@ -1,7 +1,7 @@
 //! The proof that a request has passed the gate.
 
 use super::slots::Slots;
-use super::{Caller, Currency, Gate, GateHost, Intent, Operation, RateClass, Refusal, Repeat, Row};
+use super::{Caller, Currency, Gate, GateHost, Intent, Operation, Permission, RateClass, Refusal, Repeat, Row};
 use crate::serving::access::Requester;
 use crate::serving::service::{Answer, Interest};
 use crate::serving::watch::{Watch, WatchHost, WatchSink};
@@ -21,17 +21,24 @@ pub trait Record: Send + Sync + 'static {
 pub struct Ticket<H: GateHost> {
     gate: Gate<H>,
     caller: Caller,
+    operation: Operation,
     row: Row,
     record: H::Record,
     may_have_written: AtomicBool,
     _slot: Slots,
 }
 
-impl<H: GateHost> Ticket<H> {
-    pub(super) fn new(gate: Gate<H>, caller: Caller, row: Row, record: H::Record, slot: Slots) -> Ticket<H> {
-        Ticket { gate, caller, row, record, may_have_written: AtomicBool::new(false), _slot: slot }
+impl<H: GateHost> Gate<H> {
+    /// Applies a row to a request, and issues its ticket.
+    pub(super) async fn admit(&self, caller: Caller, intent: Intent<'_>, row: Row) -> Result<Ticket<H>, Refusal> {
+        let record = self.host().record(&caller, intent, &row);
+        let _slot = self.apply_rules(&caller, intent, &row).await.inspect_err(|refusal| record.finish(Err(refusal)))?;
+        let gate = Gate(self.0.clone());
+        Ok(Ticket { gate, caller, operation: intent.operation(), row, record, may_have_written: false.into(), _slot })
     }
+}
 
+impl<H: GateHost> Ticket<H> {
     /// The sender of the request.
     pub fn caller(&self) -> &Caller {
         &self.caller
@@ -57,6 +64,35 @@ impl<H: GateHost> Ticket<H> {
     /// # Errors
     /// See [`Gate::enter`].
     pub async fn part(&self, intent: Intent<'_>) -> Result<Ticket<H>, Refusal> {
+        let row = self.row_of_part(intent);
+        let part = self.gate.admit(self.caller.clone(), intent, row).await?;
+        self.may_have_written.fetch_or(row.repeat != Repeat::Read, Relaxed);
+        Ok(part)
+    }
+
+    /// Begins a request of the service under this ticket, and returns its record.
+    ///
+    /// The request for which the ticket was issued does not pass the gate again. It only pays, because a request that
+    /// waited for its rate before it was read would block the other requests on its connection.
+    ///
+    /// # Errors
+    /// See [`Gate::enter`].
+    pub async fn begin(&self, request: &Request) -> Result<H::Record, Refusal> {
+        let intent = Intent::Request(request);
+        let row = self.row_of_part(intent);
+        // Access control may have been enabled while the request was read. The service checks the roles itself.
+        let needs_name = self.requester() == Requester::Unnamed && self.gate.is_guarded();
+        let is_admitted = intent.operation() == self.operation && row.permission == Permission::Roles;
+        if !is_admitted || needs_name || self.gate.needs_leader(self.caller.api, &row) {
+            return Ok(Box::pin(self.part(intent)).await?.record);
+        }
+        let record = self.gate.host().record(&self.caller, intent, &row);
+        self.gate.take_on(&self.caller, &row).await.inspect_err(|refusal| record.finish(Err(refusal)))?;
+        self.may_have_written.fetch_or(row.repeat != Repeat::Read, Relaxed);
+        Ok(record)
+    }
+
+    fn row_of_part(&self, intent: Intent<'_>) -> Row {
         let mut row = intent.row();
         // A request pays once, and its rate must not interrupt it after a write. The caller of `Lock` would
         // otherwise lose its place in the queue, or leave a key there that blocks other programs.
@@ -66,9 +102,7 @@ impl<H: GateHost> Ticket<H> {
         if self.row.state == Currency::Current {
             row.state = row.state.min(Currency::Recovered);
         }
-        let part = self.gate.admit(self.caller.clone(), intent, row).await?;
-        self.may_have_written.fetch_or(row.repeat != Repeat::Read, Relaxed);
-        Ok(part)
+        row
     }
 
     /// Checks the permission again. A stream calls this after it has read a part, and before it sends that part.

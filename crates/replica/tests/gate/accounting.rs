@@ -1,7 +1,7 @@
 //! Rates, slots and the memory for responses.
 
 use super::node::{Leader, Node};
-use super::{APIS, caller, get, put, user};
+use super::{APIS, caller, code, get, put, user};
 use protocol::Request;
 use protocol::proto::client::{self as wire, ErrorCode};
 use raft::NodeId;
@@ -51,6 +51,29 @@ fn a_native_call_is_charged_once_whether_or_not_it_waits() {
         assert_eq!(node.script().charges, 3);
         assert_eq!(node.script().records, 3);
     }
+}
+
+#[test]
+fn a_put_pays_under_the_ticket_of_its_route_once_it_has_been_read() {
+    let node = Node::new();
+    node.script().rate_exceeded_until = Duration::MAX;
+    let ticket = node.enter(user("admin", Api::Grpc), Operation::Put).unwrap();
+    assert!(matches!(node.run(ticket.begin(&put())), Err(Refusal::Quota(_))));
+    assert!(!ticket.may_have_written());
+    node.script().rate_exceeded_until = Duration::ZERO;
+    node.run(ticket.begin(&put())).unwrap();
+    assert!(ticket.may_have_written());
+    assert_eq!(node.script().charges, 1);
+}
+
+#[test]
+fn the_ticket_of_a_route_admits_no_other_operation_and_no_write_before_a_leader_is_heard() {
+    let node = Node::new();
+    let ticket = node.enter(user("guest", Api::Grpc), Operation::Put).unwrap();
+    assert_eq!(code(node.run(ticket.begin(&Request::Compact(Default::default())))), Some(ErrorCode::Permission));
+    node.script().has_just_started = true;
+    node.script().leader = Leader::Unknown;
+    assert_eq!(code(node.run(ticket.begin(&put()))), Some(ErrorCode::NotLeader));
 }
 
 #[test]

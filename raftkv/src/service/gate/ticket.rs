@@ -69,16 +69,16 @@ impl Ticket {
         refusal
     }
 
-    /// Admits a request of the service, and executes it here or at the leader.
+    /// Executes a request of the service, here or at the leader.
     pub(crate) fn call(&self, request: Request) -> impl Future<Output = Outcome> {
         self.execute(request, true)
     }
 
     /// Like [`call`](Ticket::call). Without `may_forward`, this node must be the leader.
     pub(crate) async fn execute(&self, request: Request, may_forward: bool) -> Outcome {
-        let part = self.admitted.part(Intent::Request(&request)).await?;
-        let outcome = self.executor.execute(&part, request, may_forward).await;
-        part.record().finish(outcome.as_ref().map(Some));
+        let record = self.admitted.begin(&request).await?;
+        let outcome = self.executor.execute(&self.admitted, request, may_forward).await;
+        record.finish(outcome.as_ref().map(Some));
         outcome
     }
 
