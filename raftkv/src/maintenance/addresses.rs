@@ -1,5 +1,6 @@
 //! Commits the addresses that `raftkv readdress` has recorded ([`replica::cluster::moves`]).
 
+use crate::clock::Freshness;
 use crate::node::blocking::blocking;
 use crate::service::executor::Executor;
 use protocol::Request;
@@ -15,12 +16,17 @@ use transport::PeerLinks;
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs until no address change is pending.
-pub(super) async fn commit_moves(executor: Arc<Executor>, note: MovesNote, links: Arc<PeerLinks>) {
-    let members = &executor.node.members;
+pub(super) async fn commit_moves(
+    executor: Arc<Executor>,
+    freshness: Arc<Freshness>,
+    note: MovesNote,
+    links: Arc<PeerLinks>,
+) {
+    let members = executor.members();
     let mut noted = None;
     while noted.as_ref().is_none_or(|noted: &Vec<_>| !noted.is_empty()) {
         tokio::time::sleep(INTERVAL).await;
-        if executor.node.freshness.age().is_some_and(|age| age < INTERVAL) {
+        if freshness.age().is_some_and(|age| age < INTERVAL) {
             members.forget_moves_of_strangers();
         }
         let moves = members.moves();

@@ -63,7 +63,7 @@ impl Renewer {
 
     /// Returns the issuing certificate and its key, if the member is a voter.
     pub(super) fn issuer_for(&self, member: NodeId) -> Result<wire::Issuer, Refusal> {
-        if !self.executor.node.members.view().members.get(&member).is_some_and(is_voter) {
+        if !self.executor.members().view().members.get(&member).is_some_and(is_voter) {
             return Err(Refusal::new(ErrorCode::Permission, "only voters can receive an issuing certificate"));
         }
         let in_use = self.certificates.in_use();
@@ -72,8 +72,8 @@ impl Renewer {
     }
 
     fn profile(&self) -> NodeProfile {
-        let view = self.executor.node.members.view();
-        let own = view.members.get(&self.executor.node.members.own());
+        let view = self.executor.members().view();
+        let own = view.members.get(&self.executor.members().own());
         let address = own.map_or(&self.configured_address, |own| &own.client_address);
         let hosts = std::iter::once(host_of(address)).chain(self.api_names.iter().cloned()).collect();
         NodeProfile { hosts, is_voter: view.standing == Standing::Voter }
@@ -150,7 +150,7 @@ async fn new_leaves(renewer: &Renewer, in_use: &InUse) -> anyhow::Result<Texts> 
     check_clock(renewer).await?;
     let keys = NewKeys::generate(in_use.algorithm())?;
     let request = keys.public(in_use, &renewer.profile());
-    let signed = match renewer.sign_for(renewer.executor.node.members.own(), request.clone()) {
+    let signed = match renewer.sign_for(renewer.executor.members().own(), request.clone()) {
         Ok(signed) => signed,
         Err(_) => ask_voters(renewer, Kind::Renew(request)).await?,
     };

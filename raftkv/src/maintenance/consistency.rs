@@ -6,12 +6,15 @@
 //! decides whether its own state has diverged. Each node therefore reads its state once per round.
 
 use crate::metrics::Metrics;
+use crate::node::failure::FailureReporter;
+use crate::node::status::StatusReporter;
 use crate::service::executor::Executor;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use protocol::proto::admin::{HashRound, Hashes};
 use protocol::proto::client::ErrorCode;
 use raft::NodeId;
+use replica::consensus::shared_state::SharedState;
 use replica::disk::marker::Marker;
 use replica::maintenance::Maintainer;
 use replica::maintenance::consistency::{self, own_hashes, record_divergence};
@@ -40,6 +43,9 @@ const ROUNDS_MAX: usize = 8;
 pub(super) struct Checker {
     pub(super) comparisons: Comparisons,
     pub(super) executor: Arc<Executor>,
+    pub(super) state: Arc<SharedState>,
+    pub(super) reporter: Arc<StatusReporter>,
+    pub(super) failures: FailureReporter,
     pub(super) metrics: Arc<Metrics>,
     /// Keeps the node from starting again after its state was found to differ.
     pub(super) diverged: Marker,
@@ -85,9 +91,7 @@ impl Comparisons {
 }
 
 fn begin_round(checker: &Checker) {
-    checker
-        .comparisons
-        .enter(HashRound { number: rand::random(), revision: checker.executor.node.shared.published().revision });
+    checker.comparisons.enter(HashRound { number: rand::random(), revision: checker.state.published().revision });
 }
 
 /// Starts rounds, and takes part in the rounds of other nodes. Runs until the future is dropped.
@@ -99,7 +103,7 @@ pub(super) async fn compare_states(checker: Arc<Checker>) {
             Some(Ok(took)) = running.join_next() => (last, reading) = (Instant::now(), took),
             // The delay is random, so that nodes rarely start rounds at the same time.
             () = sleep(INTERVAL_MIN.mul_f64(rand::random_range(0.1..0.3))), if running.is_empty() => {
-                let bytes = checker.executor.node.reporter.ask().await.map_or(0, |status| status.state_bytes);
+                let bytes = checker.reporter.ask().await.map_or(0, |status| status.state_bytes);
                 let cost = reading.max(Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND));
                 if last.elapsed() >= INTERVAL_MIN.max(PAUSE_FACTOR * cost) {
                     begin_round(&checker);
@@ -155,7 +159,7 @@ async fn compare(checker: Arc<Checker>, round: HashRound, sender: watch::Sender<
         }
     }
     if comparison.has_diverged {
-        checker.executor.node.failures.report(record_divergence(host, checker.diverged.clone(), round.revision).await);
+        checker.failures.report(record_divergence(host, checker.diverged.clone(), round.revision).await);
     }
     took
 }

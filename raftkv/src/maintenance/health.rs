@@ -4,8 +4,10 @@
 //! verdict. A node that hears nothing from a leader asks the members itself.
 
 use crate::clock::wall_clock_ms;
+use crate::node::inbox::Inbox;
 use crate::service::executor::Executor;
 use crate::service::health::Health;
+use crate::service::listeners::Listeners;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use prost::Message;
@@ -30,28 +32,25 @@ const SHARED_VALID_FOR: Duration = Duration::from_secs(8);
 
 /// Observes the members.
 pub(super) struct Monitor {
-    executor: Arc<Executor>,
-    health: Arc<Health>,
+    pub(super) executor: Arc<Executor>,
+    pub(super) health: Arc<Health>,
+    pub(super) inbox: Inbox,
+    pub(super) listeners: Arc<Listeners>,
     /// The leader that has last shared its observations, and when it did.
-    shared: Mutex<Option<(NodeId, Instant)>>,
+    pub(super) shared: Mutex<Option<(NodeId, Instant)>>,
 }
 
 impl Monitor {
-    pub(super) fn new(executor: Arc<Executor>, health: Arc<Health>) -> Monitor {
-        Monitor { executor, health, shared: Mutex::default() }
-    }
-
     /// Runs until the future is dropped.
     pub(super) async fn run(self: Arc<Self>, links: Arc<PeerLinks>) {
         let mut has_failed_to_forward = false;
         sleep(FIRST_DELAY).await;
         loop {
-            *self.health.leader_link_error.lock() = self.executor.node.leader().and_then(|id| links.dial_error(id));
+            *self.health.leader_link_error.lock() = self.executor.leader().and_then(|id| links.dial_error(id));
             // A node that cannot send still hears the leader for a while, and must not keep repeating its "ok".
             let valid_for = if has_failed_to_forward { SHARED_VALID_FOR / 2 } else { SHARED_VALID_FOR };
-            let is_informed = |(leader, at): (NodeId, Instant)| {
-                self.executor.node.leader() == Some(leader) && at.elapsed() < valid_for
-            };
+            let is_informed =
+                |(leader, at): (NodeId, Instant)| self.executor.leader() == Some(leader) && at.elapsed() < valid_for;
             if !self.shared.lock().is_some_and(is_informed) {
                 self.observe_all().await;
             }
@@ -68,21 +67,21 @@ impl Monitor {
     pub(super) async fn report_symptoms(self: Arc<Self>, links: Arc<PeerLinks>) {
         loop {
             *self.health.links.lock() = links.in_use();
-            self.executor.node.inbox.push(Input::Symptoms(Box::new(self.health.symptoms())));
+            self.inbox.push(Input::Symptoms(Box::new(self.health.symptoms())));
             sleep(SYMPTOMS_INTERVAL).await;
         }
     }
 
     /// Accepts the observations of the leader.
     pub(super) fn accept(&self, sender: NodeId, all: &[Observation]) {
-        if self.executor.node.leader() == Some(sender) {
+        if self.executor.leader() == Some(sender) {
             *self.shared.lock() = Some((sender, Instant::now()));
             self.conclude(all);
         }
     }
 
     async fn observe_all(&self) {
-        let members: Vec<Member> = self.executor.node.members.view().members.values().cloned().collect();
+        let members: Vec<Member> = self.executor.members().view().members.values().cloned().collect();
         let all = join_all(members.into_iter().map(|member| self.observe(member))).await;
         self.conclude(&all);
         if self.executor.leads() {
@@ -94,7 +93,7 @@ impl Monitor {
     }
 
     fn conclude(&self, all: &[Observation]) {
-        let (node, now_ms) = (&self.executor.node, wall_clock_ms());
+        let now_ms = wall_clock_ms();
         let verdict = assess(all, now_ms / 1000);
         if let Some(time) = verdict.last_backup {
             self.health.record_backup(time);
@@ -102,12 +101,12 @@ impl Monitor {
         if let Some(time) = verdict.backed_up_through {
             self.health.record_backed_up(time);
         }
-        node.listeners.observe(all);
+        self.listeners.observe(all);
         let others = all.iter().filter(|one| one.is_voter() && !one.member.as_ref().is_some_and(|it| self.is_own(it)));
         let room = others.filter_map(|one| one.report.as_ref()?.disk_room_bytes).min();
-        node.inbox.push(Input::OthersDiskRoom(room));
+        self.inbox.push(Input::OthersDiskRoom(room));
         let voters = all.iter().filter(|one| one.is_voter()).filter_map(|one| one.report.as_ref());
-        node.inbox.push(Input::LowDisks(voters.filter(|it| it.is_disk_low).filter_map(|it| it.disk_need).collect()));
+        self.inbox.push(Input::LowDisks(voters.filter(|it| it.is_disk_low).filter_map(|it| it.disk_need).collect()));
         self.health.history.lock().record(verdict, all, now_ms);
     }
 
@@ -142,6 +141,6 @@ impl Monitor {
     }
 
     fn is_own(&self, member: &Member) -> bool {
-        member.id == self.executor.node.members.own().0
+        member.id == self.executor.members().own().0
     }
 }

@@ -7,6 +7,7 @@ use crate::service::executor::Executor;
 use futures_util::future::join_all;
 use protocol::proto::control::{CutOver, Empty, SourceMember, cut_over, request};
 use replica::cluster::migration::{EtcdLiveness, Liveness, Probe, source};
+use replica::consensus::shared_state::SharedState;
 use replica::serving::control::execute;
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -21,13 +22,17 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const RESTART_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// `has_changed` wakes the task early, so that the leader sees etcd running before a cut-over stops it.
-pub(super) async fn release_when_etcd_stops(executor: Arc<Executor>, has_changed: Arc<Notify>) {
+pub(super) async fn release_when_etcd_stops(
+    executor: Arc<Executor>,
+    state: Arc<SharedState>,
+    has_changed: Arc<Notify>,
+) {
     let began = Instant::now();
     let mut liveness = EtcdLiveness::default();
     let mut last_held: Option<Instant> = None;
     loop {
         let _ = timeout(PROBE_INTERVAL, has_changed.notified()).await;
-        let restrictions = executor.node.shared.reader().restrictions();
+        let restrictions = state.reader().restrictions();
         let CutOverState { stage, attempt, .. } = restrictions.cut_over;
         if restrictions.is_cutting_over() || restrictions.holds_leases() {
             last_held = Some(Instant::now());

@@ -5,6 +5,7 @@
 //! later step can be retried with those keys, on this leader or on the next leader.
 
 use super::certificates::{host_of, no_issuer};
+use crate::node::access_log::AccessLog;
 use crate::node::certificates::Certificates;
 use crate::service::executor::Executor;
 use crate::service::gate::Ticket;
@@ -32,6 +33,7 @@ const PROMOTION_INTERVAL: Duration = Duration::from_millis(500);
 /// Redeems invitation tokens, and promotes the members that joined with a token.
 pub(super) struct Invitations {
     pub(super) executor: Arc<Executor>,
+    pub(super) access_log: Arc<AccessLog>,
     pub(super) certificates: Arc<Certificates>,
     /// The name of the cluster.
     pub(super) cluster: String,
@@ -53,9 +55,9 @@ pub(super) async fn enrol(
     ticket: &Ticket,
     request: EnrolRequest,
 ) -> Result<Vec<u8>, Refusal> {
-    let members = &invitations.executor.node.members;
+    let members = invitations.executor.members();
     if !invitations.executor.leads() {
-        let refusal = WriteRefusal::NotLeader { leader: invitations.executor.node.leader() };
+        let refusal = WriteRefusal::NotLeader { leader: invitations.executor.leader() };
         return Err(write_refused(&refusal, &members.view().members).into());
     }
     let mut invitation = Invitation::find(invitations, &request.token).await?;
@@ -87,8 +89,7 @@ pub(super) async fn enrol(
     tracing::info!(name = invitation.row.token.name, invited_by = invitation.row.user, "a token was used");
     let details = serde_json::json!({ "name": invitation.row.token.name, "is_node": invitation.row.member.is_some() });
     let address = ticket.caller().source.as_ref().and_then(|source| source.address());
-    let access_log = &invitations.executor.node.access_log;
-    access_log.record(Some(&invitation.row.user), address, "issue_certificate", "ok", &details);
+    invitations.access_log.record(Some(&invitation.row.user), address, "issue_certificate", "ok", &details);
     reply.endpoints = members.view().members.values().map(|member| member.client_address.clone()).collect();
     Ok(reply.encode_to_vec())
 }

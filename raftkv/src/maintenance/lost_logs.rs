@@ -17,7 +17,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Sends the driver's notices, until the future is dropped.
 pub(super) async fn send_notices(executor: Arc<Executor>, mut notices: Receiver<LostLog>) {
     while let Some(LostLog { peer, timestamp }) = notices.recv().await {
-        let Some(member) = executor.node.members.view().members.get(&peer).cloned() else { continue };
+        let Some(member) = executor.members().view().members.get(&peer).cloned() else { continue };
         let request = Request { kind: Some(Kind::LostLog(timestamp)) };
         if let Ok(Err(error)) = timeout(RESPONSE_TIMEOUT, executor.ask(&member, &request)).await {
             tracing::debug!(%peer, %error, "cannot tell a member that it has lost its log");

@@ -19,16 +19,21 @@ mod requests;
 pub(crate) use backups::Downloads;
 
 use crate::config::Configuration;
+use crate::node::certificates::clients::ClientCertificates;
 use crate::node::disk::data_directory::Recovered;
 use crate::node::host::LostLog;
+use crate::node::inbox::Inbox;
 use crate::node::peers::removal::record_refusals;
 use crate::service::executor::Executor;
 use crate::service::gate::Gate;
+use crate::service::local_node::LocalNode;
+use crate::service::settings::LiveSettings;
 use audit::Auditor;
 use certificates::Renewer;
 use consistency::{Checker, Comparisons};
 use diagnostics::Diagnostics;
 use invitations::Invitations;
+use parking_lot::Mutex;
 use protocol::proto::control::NodeSettings;
 use purge::Purger;
 use replica::cluster::moves::MovesNote;
@@ -45,6 +50,9 @@ use transport::PeerLinks;
 pub(crate) struct Maintenance {
     pub(crate) gate: Arc<Gate>,
     executor: Arc<Executor>,
+    inbox: Inbox,
+    clients: Arc<ClientCertificates>,
+    live_settings: LiveSettings,
     renewer: Arc<Renewer>,
     auditor: Arc<Auditor>,
     checker: Arc<Checker>,
@@ -67,44 +75,64 @@ pub(crate) struct Maintenance {
 
 impl Maintenance {
     pub(crate) fn new(
+        node: &Arc<LocalNode>,
         executor: Arc<Executor>,
         recovered: &Recovered,
         diagnostics: Arc<Diagnostics>,
         config: &Configuration,
     ) -> Maintenance {
         let Diagnostics { certificates, health, metrics, .. } = &*diagnostics;
-        let node = &executor.node;
         let own = node.reporter.own();
         let downloads = Arc::new(Downloads::new(recovered.outgoing.clone(), node.findings.clone(), config));
         Maintenance {
-            gate: Gate::new(executor.clone()),
+            gate: Gate::new(node.clone(), executor.clone()),
+            inbox: node.inbox.clone(),
+            clients: node.clients.clone(),
+            live_settings: node.settings.clone(),
             renewer: Arc::new(Renewer {
                 certificates: certificates.clone(),
                 executor: executor.clone(),
                 configured_address: own.client.clone(),
                 api_names: config.api.names.iter().filter_map(|name| crate::config::api_name(name).ok()).collect(),
             }),
-            auditor: Arc::new(Auditor { audit: recovered.audit.clone(), executor: executor.clone() }),
+            auditor: Arc::new(Auditor {
+                audit: recovered.audit.clone(),
+                executor: executor.clone(),
+                applied: node.applied.clone(),
+                reporter: node.reporter.clone(),
+            }),
             checker: Arc::new(Checker {
                 comparisons: Comparisons::default(),
                 executor: executor.clone(),
-
+                state: node.shared.clone(),
+                reporter: node.reporter.clone(),
+                failures: node.failures.clone(),
                 metrics: metrics.clone(),
                 diverged: Marker::diverged(recovered.disk.clone()),
             }),
-            purger: Arc::new(Purger::new(
-                node.clone(),
-                downloads.clone(),
-                recovered.directory.path(),
-                &recovered.outgoing,
-            )),
+            purger: Arc::new(Purger {
+                state: node.shared.clone(),
+                inbox: node.inbox.clone(),
+                downloads: downloads.clone(),
+                data_dir: recovered.directory.path().to_owned(),
+                outgoing: recovered.outgoing.clone(),
+                status: Mutex::default(),
+                requested: Notify::new(),
+            }),
             downloads,
             invitations: Arc::new(Invitations {
                 executor: executor.clone(),
                 certificates: certificates.clone(),
+                access_log: node.access_log.clone(),
                 cluster: config.cluster.id.clone(),
             }),
-            monitor: Arc::new(health::Monitor::new(executor.clone(), health.clone())),
+            monitor: Arc::new(health::Monitor {
+                executor: executor.clone(),
+                health: health.clone(),
+                inbox: node.inbox.clone(),
+                listeners: node.listeners.clone(),
+                shared: Mutex::default(),
+            }),
             disk: recovered.disk.clone(),
             refusal: recovered.refusal.clone(),
             warnings: config.api.warnings(),
@@ -117,13 +145,18 @@ impl Maintenance {
     }
 
     /// Starts the background tasks. Dropping the returned set aborts them.
-    pub(crate) fn start_tasks(&self, links: Arc<PeerLinks>, notices: mpsc::Receiver<LostLog>) -> JoinSet<()> {
+    pub(crate) fn start_tasks(
+        &self,
+        node: &LocalNode,
+        links: Arc<PeerLinks>,
+        notices: mpsc::Receiver<LostLog>,
+    ) -> JoinSet<()> {
         let mut tasks = JoinSet::new();
         tasks.spawn(certificates::keep_renewed(self.renewer.clone()));
         tasks.spawn(self.monitor.clone().run(links.clone()));
         tasks.spawn(self.monitor.clone().report_symptoms(links.clone()));
         tasks.spawn(lost_logs::send_notices(self.executor.clone(), notices));
-        tasks.spawn(self.executor.node.access_log.clone().keep_written());
+        tasks.spawn(node.access_log.clone().keep_written());
         tasks.spawn(audit::lead(self.auditor.clone()));
         tasks.spawn(self.auditor.audit.votes.keep_saved());
         tasks.spawn(consistency::compare_states(self.checker.clone()));
@@ -131,10 +164,14 @@ impl Maintenance {
         tasks.spawn(backups::remove_abandoned(self.downloads.clone()));
         tasks.spawn(self.purger.clone().run());
         tasks.spawn(invitations::promote_learners(self.invitations.clone()));
-        tasks.spawn(held_leases::release_when_etcd_stops(self.executor.clone(), self.has_controlled.clone()));
+        tasks.spawn(held_leases::release_when_etcd_stops(
+            self.executor.clone(),
+            node.shared.clone(),
+            self.has_controlled.clone(),
+        ));
         tasks.spawn(record_refusals(self.refusal.clone(), links.reception()));
         let note = MovesNote::new(self.disk.clone());
-        tasks.spawn(addresses::commit_moves(self.executor.clone(), note, links));
+        tasks.spawn(addresses::commit_moves(self.executor.clone(), node.freshness.clone(), note, links));
         tasks
     }
 }

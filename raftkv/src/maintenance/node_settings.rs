@@ -3,21 +3,21 @@
 use crate::config::Configuration;
 use crate::config::listeners::{Listener, Plaintext, api_listeners};
 use crate::node::certificates::Certificates;
-use crate::service::executor::Executor;
 use crate::service::listeners::{Listeners, try_address};
 use protocol::proto::control as wire;
-use protocol::settings::Setting;
+use protocol::settings::{Setting, SettingValues};
+use replica::serving::requests::RequestLimits;
 use std::io::ErrorKind;
 
 /// Adds the settings that can change at any time.
 pub(super) fn in_effect(
-    executor: &Executor,
+    limits: RequestLimits,
+    values: &SettingValues,
+    listeners: &Listeners,
     certificates: &Certificates,
     capacity_bytes: u64,
     configured: wire::NodeSettings,
 ) -> wire::NodeSettings {
-    let (limits, values) = (executor.service.limits(), executor.node.settings.values());
-    let listeners = &executor.node.listeners;
     wire::NodeSettings {
         listeners: listeners.all.iter().map(|listener| describe(listener, listeners)).collect(),
         revocation_lists: certificates.revocation_list_digests().iter().map(|it| it.to_vec().into()).collect(),

@@ -5,11 +5,12 @@
 
 use super::backups::Downloads;
 use crate::node::blocking::blocking;
-use crate::service::local_node::LocalNode;
+use crate::node::inbox::Inbox;
 use anyhow::{Context, bail};
 use parking_lot::Mutex;
 use protocol::proto::operations::Purge;
 use replica::consensus::driver::Input;
+use replica::consensus::shared_state::SharedState;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,18 +23,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Runs one purge at a time.
-pub(crate) struct Purger {
-    node: Arc<LocalNode>,
-    downloads: Arc<Downloads>,
-    data_dir: PathBuf,
+pub(super) struct Purger {
+    pub(super) state: Arc<SharedState>,
+    pub(super) inbox: Inbox,
+    pub(super) downloads: Arc<Downloads>,
+    pub(super) data_dir: PathBuf,
     /// The directory of the checkpoints that are being sent.
-    outgoing: PathBuf,
-    status: Mutex<Status>,
-    requested: Notify,
+    pub(super) outgoing: PathBuf,
+    pub(super) status: Mutex<Status>,
+    pub(super) requested: Notify,
 }
 
 #[derive(Default)]
-struct Status {
+pub(super) struct Status {
     /// The highest index that was requested.
     wanted: u64,
     activity: String,
@@ -42,14 +44,9 @@ struct Status {
 }
 
 impl Purger {
-    pub(super) fn new(node: Arc<LocalNode>, downloads: Arc<Downloads>, data_dir: &Path, outgoing: &Path) -> Purger {
-        let (status, requested) = Default::default();
-        Purger { node, downloads, data_dir: data_dir.to_owned(), outgoing: outgoing.to_owned(), status, requested }
-    }
-
     /// Returns the progress of a purge after this index, and starts it if that is necessary.
-    pub(crate) fn request(&self, index: u64) -> Purge {
-        let (mut status, reader) = (self.status.lock(), self.node.shared.reader());
+    pub(super) fn request(&self, index: u64) -> Purge {
+        let (mut status, reader) = (self.status.lock(), self.state.reader());
         // A snapshot from another member may have brought the values back.
         if status.ended.take_if(|(_, database, _)| database != reader.engine().directory()).is_some()
             || index > status.wanted
@@ -69,7 +66,7 @@ impl Purger {
     pub(super) async fn run(self: Arc<Self>) {
         loop {
             self.requested.notified().await;
-            let (caught_up, reader) = (self.catch_up().await, self.node.shared.reader());
+            let (caught_up, reader) = (self.catch_up().await, self.state.reader());
             let (database, revision) = (reader.engine().directory().to_owned(), reader.compacted_revision());
             let (index, obstacle) = match caught_up {
                 Ok(index) => (index, self.purge(reader).await.err().map(|error| format!("{error:#}"))),
@@ -85,7 +82,7 @@ impl Purger {
         self.report("catching up");
         let mut progress = (0, Instant::now());
         loop {
-            let (applied, wanted) = (self.node.shared.published().applied.index.0, self.status.lock().wanted);
+            let (applied, wanted) = (self.state.published().applied.index.0, self.status.lock().wanted);
             if applied >= wanted {
                 return Ok(applied);
             } else if applied > progress.0 {
@@ -99,7 +96,7 @@ impl Purger {
 
     async fn purge(&self, reader: StateReader) -> anyhow::Result<()> {
         let (log_purged, log_purge) = oneshot::channel::<()>();
-        self.node.inbox.push(Input::PurgeLog(Box::new(|| log_purged.send(()).unwrap_or(()))));
+        self.inbox.push(Input::PurgeLog(Box::new(|| log_purged.send(()).unwrap_or(()))));
         self.purge_state(&reader).await?;
         self.report("rewriting the log");
         log_purge.await.context("the node is stopping")?;

@@ -100,7 +100,9 @@ impl Maintenance {
         if matches!(request, Control::Settings(_)) {
             let capacity_bytes = ticket.status().await?.capacity_bytes();
             return Ok(node_settings::in_effect(
-                &self.executor,
+                self.gate.request_limits(),
+                &self.live_settings.values(),
+                ticket.listeners(),
                 &self.diagnostics.certificates,
                 capacity_bytes,
                 self.settings.clone(),
@@ -118,7 +120,6 @@ impl Maintenance {
     }
 
     async fn operate(&self, ticket: &Ticket, request: Operate) -> Reply {
-        let node = &self.executor.node;
         let health = &self.diagnostics.health;
         Ok(match request {
             Operate::Report(_) => {
@@ -134,13 +135,13 @@ impl Maintenance {
                 Vec::new()
             }
             Operate::LostLog(timestamp) => {
-                node.inbox.push(Input::LostLog { timestamp, repair: RepairId(rand::random()) });
+                self.inbox.push(Input::LostLog { timestamp, repair: RepairId(rand::random()) });
                 Vec::new()
             }
             Operate::Settings(_) => ticket.settings().encode_to_vec(),
             Operate::LogLevel(change) => crate::log_output::level::change(change)?.encode_to_vec(),
-            Operate::Quotas(_) => node.quotas().encode_to_vec(),
-            Operate::Load(_) => node.measure_load().await.encode_to_vec(),
+            Operate::Quotas(_) => ticket.quotas().encode_to_vec(),
+            Operate::Load(_) => ticket.load().await.encode_to_vec(),
             Operate::Folders(request) => ticket.folders(&request).await?.encode_to_vec(),
             Operate::Diagnose(_) => self.diagnostics.diagnose(ticket, &self.configuration).await.encode_to_vec(),
             Operate::BackupStored(_) => {
@@ -160,7 +161,7 @@ impl Maintenance {
                 Vec::new()
             }
             Operate::CheckWrites(request) => {
-                let quotas = node.quotas().quotas;
+                let quotas = ticket.quotas().quotas;
                 undo::check_writes(&self.executor.service, ticket.admitted.requester(), request, quotas)
                     .await?
                     .encode_to_vec()
@@ -171,10 +172,10 @@ impl Maintenance {
                 // The entries may include the revocation of the caller's role.
                 ticket.admitted.check(None)?;
                 let lineage = backups::lineage(ticket).to_string();
-                LogPart { lineage, cluster: node.reporter.cluster().to_owned(), ..part }.encode_to_vec()
+                LogPart { lineage, cluster: self.invitations.cluster.clone(), ..part }.encode_to_vec()
             }
             Operate::Purge(index) => self.purger.request(index).encode_to_vec(),
-            Operate::ClientCertificates(_) => node.clients.list().encode_to_vec(),
+            Operate::ClientCertificates(_) => self.clients.list().encode_to_vec(),
             Operate::Enrol(request) => invitations::enrol(&self.invitations, ticket, decode(request)?).await?,
         })
     }

@@ -41,6 +41,7 @@ pub(super) struct Handles {
     pub(super) clock: Clock,
     pub(super) first_timestamp: u64,
     pub(super) metrics: Arc<Metrics>,
+    pub(super) node: Arc<LocalNode>,
     pub(super) executor: Arc<Executor>,
     pub(super) health: Arc<Health>,
     pub(super) certificates: Arc<Certificates>,
@@ -104,7 +105,7 @@ impl Handles {
             watches: Arc::new(new_hub(&recovered.shared, memory.watch_events)),
             applied: Arc::new(AppliedEntries::new(recovered.shared.clone())),
             members,
-            listeners: Listeners::new(config, recovered.disk.clone()),
+            listeners: Arc::new(Listeners::new(config, recovered.disk.clone())),
             removal,
             draining: Draining::default(),
             reporter,
@@ -123,12 +124,8 @@ impl Handles {
         let executor = Executor::new(service, node.clone(), certificates.credentials().clone());
         let is_planned = config.cluster.joining || recovered.directories.needs_confirmations();
         let started_empty = is_planned && !crate::node::disk::quarantine::is_used(&config.node.data_dir);
-        let health = Arc::new(Health::new(node, metrics.clone(), recovered.disk.clone(), started_empty));
-        Handles { clock, first_timestamp, metrics, executor, health, certificates }
-    }
-
-    pub(super) fn node(&self) -> &Arc<LocalNode> {
-        &self.executor.node
+        let health = Arc::new(Health::new(node.clone(), metrics.clone(), recovered.disk.clone(), started_empty));
+        Handles { clock, first_timestamp, metrics, node, executor, health, certificates }
     }
 
     pub(super) fn credentials(&self) -> &Credentials {

@@ -107,7 +107,7 @@ impl Node {
         let ((reporter, failures), (role_sender, role)) = (FailureReporter::new(), watch::channel(None));
         let reads = ReadQueue::start(&reporter, config.resources.parallelism()).map_err(StartError::Thread)?;
         let handles = Handles::new(&config, memory, &recovered, certificates, reads, reporter.clone(), role);
-        let (local, credentials) = (handles.node().clone(), handles.credentials().clone());
+        let (local, credentials) = (handles.node.clone(), handles.credentials().clone());
         let driver_thread = DriverThread::start(local.inbox.clone(), reporter).map_err(StartError::Thread)?;
 
         let links = network::connect_to_peers(&config, &recovered, &handles, &driver_thread)?;
@@ -131,7 +131,7 @@ impl Node {
             inbox: local.inbox.clone(),
             failures,
             threads,
-            tasks: maintenance.start_tasks(links.clone(), notices),
+            tasks: maintenance.start_tasks(&local, links.clone(), notices),
             links,
             driver_thread,
             listeners,

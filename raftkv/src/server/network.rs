@@ -53,21 +53,21 @@ pub(super) fn connect_to_peers(
     handles: &Handles,
     driver_thread: &DriverThread,
 ) -> Result<Arc<PeerLinks>, StartError> {
-    warn_of_addresses(&handles.node().members.view());
+    warn_of_addresses(&handles.node.members.view());
     let snapshots = LocalSnapshots::new(
         recovered.shared.clone(),
         &recovered.outgoing,
         handles.metrics.clone(),
-        handles.node().findings.clone(),
+        handles.node.findings.clone(),
     )
     .map_err(|source| StartError::Directory { path: recovered.outgoing.clone(), source })?;
     let links = Arc::new(driver_thread.adopt(|| start_links(config, recovered, handles, snapshots))?);
-    let inbox = handles.node().inbox.clone();
+    let inbox = handles.node.inbox.clone();
     links.serve_replicas(move |from, message, permit| inbox.push(Input::Replica { from, message, permit }));
     if let Some(peer) = recovered.refusal.refuser() {
         links.recall_refusal(peer);
     }
-    handles.node().removal.listen(links.reception());
+    handles.node.removal.listen(links.reception());
     Ok(links)
 }
 
@@ -78,21 +78,15 @@ pub(super) async fn listen(
     handles: &Handles,
     links: &Arc<PeerLinks>,
 ) -> Result<(Listeners, Arc<Maintenance>), StartError> {
-    let node = handles.node();
+    let node = &handles.node;
     // Native clients keep the lower limit, because they split a large delete into steps.
     let api_service = handles.executor.service.with_delete_keys_max(config.api.delete_keys_within(&node.memory));
-    let api_gate = Gate::new(Executor::new(api_service, node.clone(), handles.credentials().clone()));
+    let api_gate = Gate::new(node.clone(), Executor::new(api_service, node.clone(), handles.credentials().clone()));
     let grpc = config.api.etcd_metrics.then(Arc::<GrpcMetrics>::default);
-    let diagnostics = Arc::new(Diagnostics {
-        local_node: node.clone(),
-        health: handles.health.clone(),
-        certificates: handles.certificates.clone(),
-        metrics: handles.metrics.clone(),
-        links: links.clone(),
-        udp_ports: [config.listen_client().port(), config.listen_peer().port()],
-        grpc: grpc.clone().map(|grpc| -> GrpcSeries { Box::new(move |registry| grpc.register(registry)) }),
-    });
-    let maintenance = Arc::new(Maintenance::new(handles.executor.clone(), recovered, diagnostics, config));
+    let series = grpc.clone().map(|grpc| -> GrpcSeries { Box::new(move |registry| grpc.register(registry)) });
+    let Handles { health, certificates, metrics, .. } = handles;
+    let diagnostics = Arc::new(Diagnostics::new(config, node, health, certificates, metrics, links, series));
+    let maintenance = Arc::new(Maintenance::new(node, handles.executor.clone(), recovered, diagnostics, config));
     let quic = QuicApi {
         connections: Connections::new(node.ledger.clone(), Resource::NativeConnections),
         unread_bytes: node.quic_responses.clone(),
@@ -168,7 +162,7 @@ fn start_links(
     handles: &Handles,
     snapshots: LocalSnapshots,
 ) -> Result<PeerLinks, StartError> {
-    let (node, metrics, audit) = (handles.node(), handles.metrics.clone(), recovered.audit.clone());
+    let (node, metrics, audit) = (&handles.node, handles.metrics.clone(), recovered.audit.clone());
     let (inbox, to_driver) = (node.inbox.clone(), node.inbox.clone());
     let settings = node.settings.clone();
     let judge = IncarnationChecker {
@@ -217,7 +211,7 @@ fn cause_of(error: &transport::StartError) -> String {
 }
 
 fn start_listener(config: &Configuration, handles: &Handles, api: QuicApi) -> Result<ClientListener, StartError> {
-    let shared = handles.node().ledger.plan();
+    let shared = handles.node.ledger.plan();
     let limits = ClientLimits {
         // The API decides about connections and watches once it knows their callers.
         connections_max: shared.capacity(Resource::NativeConnections) + HANDSHAKES_MAX,
@@ -227,7 +221,7 @@ fn start_listener(config: &Configuration, handles: &Handles, api: QuicApi) -> Re
         ..ClientLimits::default()
     };
     // The largest response must fit, with its overhead.
-    let budget_bytes = handles.node().memory.in_flight.max(limits.frame_bytes_max() + 4096);
+    let budget_bytes = handles.node.memory.in_flight.max(limits.frame_bytes_max() + 4096);
     let limits = ClientLimits {
         unread_bytes_max: budget_bytes,
         reply_bytes_max: limits.reply_bytes_max.min(budget_bytes),
@@ -266,12 +260,12 @@ fn start_api(
     let credentials = handles.credentials();
     let Some(tls) = config.node.listen_api.and(handles.certificates.https()) else { return Ok(None) };
     let mut ports = Vec::new();
-    for listener in &handles.node().listeners.all {
+    for listener in &handles.node.listeners.all {
         let address = listener.address;
         let failed =
             |error: std::io::Error| StartError::Listen { address, what: listener.origin, cause: error.to_string() };
         let bound = match listener.is_after_migration {
-            true => bind_after_migration(handles.node().clone(), address).boxed(),
+            true => bind_after_migration(handles.node.clone(), address).boxed(),
             false => ready(bind(address).map_err(failed)?).boxed(),
         };
         ports.push((bound, listener.plaintext));
@@ -281,12 +275,12 @@ fn start_api(
         tls,
         ClientRules {
             cluster: credentials.identity().cluster.clone(),
-            certificates: Some(handles.node().clients.clone()),
+            certificates: Some(handles.node.clients.clone()),
             native: Some(native.tcp_entrance()),
-            gate: Some(Gate::new(handles.executor.clone())),
+            gate: Some(Gate::new(handles.node.clone(), handles.executor.clone())),
         },
         api.handler(),
-        handles.node().ledger.clone(),
+        handles.node.ledger.clone(),
     )))
 }
 

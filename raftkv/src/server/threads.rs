@@ -56,7 +56,7 @@ pub(super) fn driver_host(
     role: watch::Sender<Option<Changed>>,
     lost_logs: mpsc::Sender<LostLog>,
 ) -> (ThreadHost, Jobs) {
-    let server = handles.node();
+    let server = &handles.node;
     let (log, log_jobs) = queue(server.failures.clone());
     let (state, state_jobs) = queue(server.failures.clone());
     let (loads, load_jobs) = unbounded();
@@ -107,7 +107,7 @@ pub(super) fn start(
     jobs: Jobs,
 ) -> io::Result<(Driver<ThreadHost>, Threads)> {
     let (Recovered { log, state, opened_state, shared, restored, peers, .. }, server, clock) =
-        (recovered, handles.node(), handles.clock);
+        (recovered, &handles.node, handles.clock);
     let on_disk = RestoredDisk { applied: restored.applied, log_bytes: log.bytes(), facts: state.facts() };
     let cache_bytes_max = config.raft().cache_bytes_max.min(server.memory.log_cache);
     let node = Node::new(raft::Config { cache_bytes_max, ..config.raft() }, restored, clock.now(), rand::random());
@@ -133,7 +133,7 @@ pub(super) fn start(
         failures: failures.clone(),
         watches,
         applied: server.applied.clone(),
-        clients: handles.node().clients.clone(),
+        clients: handles.node.clients.clone(),
         members: server.members.clone(),
         peers,
         metrics: handles.metrics.clone(),
@@ -175,7 +175,7 @@ fn start_checks(
     handles: &Handles,
     stop: &Receiver<Infallible>,
 ) -> io::Result<[JoinHandle<()>; 2]> {
-    let node = handles.node();
+    let node = &handles.node;
     let files = FileCheck::new(config, node.shared.clone(), node.findings.clone(), handles.metrics.clone());
     let scrubber = Scrubber {
         shared: node.shared.clone(),

@@ -1,4 +1,4 @@
-//! The handles through which the gate and the maintenance tasks reach the running node.
+//! The handles through which the service and its gate reach the running node.
 
 use super::draining::Draining;
 use super::listeners::Listeners;
@@ -18,7 +18,6 @@ use crate::node::peers::removal::Removal;
 use crate::node::status::StatusReporter;
 use crate::node::threads::reads::ReadQueue;
 use crate::node::threads::watches::WatchHub;
-use protocol::proto::operations::Load;
 use protocol::sharing::{Account, Ledger, Reservation, Source};
 use raft::{Changed, NodeId};
 use replica::cluster::members::Members;
@@ -54,7 +53,7 @@ pub(crate) struct LocalNode {
     /// Requests that wait for an entry.
     pub(crate) applied: Arc<AppliedEntries>,
     pub(crate) members: Arc<Members>,
-    pub(crate) listeners: Listeners,
+    pub(crate) listeners: Arc<Listeners>,
     /// Whether this node has been removed from the cluster.
     pub(crate) removal: Arc<Removal>,
     /// Whether the node is shutting down.
@@ -84,11 +83,6 @@ impl LocalNode {
     /// The leader, if this node knows one.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         self.role.borrow().and_then(|changed| changed.leader)
-    }
-
-    /// Measures the load of this node for a second.
-    pub(crate) async fn measure_load(&self) -> Load {
-        self.load.measure(&self.ledger, &self.shared.reader()).await
     }
 
     /// Returns the account of a client of this node. A member has already counted the requests that it forwards.

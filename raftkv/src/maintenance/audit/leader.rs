@@ -83,7 +83,7 @@ async fn commit_keys(auditor: &Auditor) {
         // A member under repair may have lost its key with its log.
         let may_need_key = |member: &Member| member.under_repair || known.key_of(NodeId(member.id)).is_none();
         let is_due = asked.is_none_or(|asked| asked.elapsed() >= KEYS_INTERVAL);
-        if !is_due && !auditor.executor.node.members.view().members.values().any(may_need_key) {
+        if !is_due && !auditor.executor.members().view().members.values().any(may_need_key) {
             continue;
         }
         asked = Some(Instant::now());

@@ -11,7 +11,9 @@ mod requests;
 pub(super) use leader::lead;
 pub(super) use requests::answer;
 
+use crate::node::applied::AppliedEntries;
 use crate::node::audit::Audit;
+use crate::node::status::StatusReporter;
 use crate::service::executor::Executor;
 use raft::LogIndex;
 use replica::maintenance::audit::{self, OwnKey};
@@ -21,6 +23,8 @@ use std::sync::Arc;
 pub(super) struct Auditor {
     pub(super) audit: Arc<Audit>,
     pub(super) executor: Arc<Executor>,
+    pub(super) applied: Arc<AppliedEntries>,
+    pub(super) reporter: Arc<StatusReporter>,
 }
 
 impl audit::Auditor for Auditor {
@@ -35,10 +39,10 @@ impl audit::Auditor for Auditor {
     }
 
     fn applied(&self, index: LogIndex) -> impl Future<Output = ()> + Send {
-        self.executor.node.applied.reached(index)
+        self.applied.reached(index)
     }
 
     async fn is_full(&self) -> bool {
-        self.executor.node.reporter.ask_driver().await.is_some_and(|status| status.is_full)
+        self.reporter.ask_driver().await.is_some_and(|status| status.is_full)
     }
 }

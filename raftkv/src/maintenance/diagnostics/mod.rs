@@ -3,6 +3,7 @@
 mod etcd_metrics;
 mod metrics;
 
+use crate::config::Configuration;
 use crate::metrics::Metrics;
 use crate::node::certificates::Certificates;
 use crate::service::gate::Ticket;
@@ -28,17 +29,38 @@ pub(crate) type GrpcSeries = Box<dyn Fn(&mut Registry) + Send + Sync>;
 
 /// The sources of the metrics, the health checks and the status pages.
 pub(crate) struct Diagnostics {
-    pub(crate) local_node: Arc<LocalNode>,
+    /// The metrics describe nearly every part of the node.
+    local_node: Arc<LocalNode>,
     pub(crate) health: Arc<Health>,
     pub(crate) certificates: Arc<Certificates>,
     pub(crate) metrics: Arc<Metrics>,
-    pub(crate) links: Arc<PeerLinks>,
-    pub(crate) udp_ports: [u16; 2],
+    links: Arc<PeerLinks>,
+    udp_ports: [u16; 2],
     /// Present if the node exports etcd's metrics.
-    pub(crate) grpc: Option<GrpcSeries>,
+    grpc: Option<GrpcSeries>,
 }
 
 impl Diagnostics {
+    pub(crate) fn new(
+        config: &Configuration,
+        node: &Arc<LocalNode>,
+        health: &Arc<Health>,
+        certificates: &Arc<Certificates>,
+        metrics: &Arc<Metrics>,
+        links: &Arc<PeerLinks>,
+        grpc: Option<GrpcSeries>,
+    ) -> Diagnostics {
+        Diagnostics {
+            local_node: node.clone(),
+            health: health.clone(),
+            certificates: certificates.clone(),
+            metrics: metrics.clone(),
+            links: links.clone(),
+            udp_ports: [config.listen_client().port(), config.listen_peer().port()],
+            grpc,
+        }
+    }
+
     /// Tests the links to the other members, and collects the metrics.
     pub(super) async fn diagnose(&self, ticket: &Ticket, configuration: &str) -> Diagnosis {
         let view = ticket.members().view();

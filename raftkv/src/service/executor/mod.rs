@@ -14,6 +14,7 @@ use protocol::proto::{admin, client as wire, operations};
 use protocol::sharing::{Reservation, Source};
 use protocol::{Request, Response};
 use raft::{NodeId, Role};
+use replica::cluster::members::Members;
 use replica::gate::{CALL_TIMEOUT, Ticket, forwarding};
 use replica::maintenance::Maintainer;
 use replica::serving::access::Requester;
@@ -43,7 +44,7 @@ pub(crate) type Outcome = Result<Response, Refusal>;
 /// Executes requests for clients that do not track the leader.
 pub(crate) struct Executor {
     pub(crate) service: Arc<Service<ServerHost>>,
-    pub(crate) node: Arc<LocalNode>,
+    node: Arc<LocalNode>,
     credentials: Credentials,
     /// Connections to other members, by their peer addresses.
     members: Mutex<HashMap<(u64, String), Dialled>>,
@@ -57,6 +58,14 @@ impl Executor {
     pub(crate) fn new(service: Service<ServerHost>, node: Arc<LocalNode>, credentials: Credentials) -> Arc<Executor> {
         let (members, sessions) = Default::default();
         Arc::new(Executor { service: Arc::new(service), node, credentials, members, sessions })
+    }
+
+    pub(crate) fn members(&self) -> &Members {
+        &self.node.members
+    }
+
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        self.node.leader()
     }
 
     pub(crate) fn leads(&self) -> bool {

@@ -17,6 +17,7 @@ pub(crate) use ticket::Ticket;
 use super::draining::Draining;
 use super::executor::Executor;
 use super::host::ServerHost;
+use super::local_node::LocalNode;
 use futures_util::future::{BoxFuture, FutureExt, Shared};
 use parking_lot::Mutex;
 use protocol::proto::operations::request::Kind;
@@ -46,25 +47,27 @@ pub(crate) struct Gate {
     pub(crate) role: watch::Receiver<Option<Changed>>,
     pub(crate) draining: Draining,
     pub(crate) runtime: tokio::runtime::Handle,
+    node: Arc<LocalNode>,
     executor: Arc<Executor>,
     clocks: Mutex<HashMap<u64, (Instant, ClockReading)>>,
 }
 
 impl Gate {
-    pub(crate) fn new(executor: Arc<Executor>) -> Arc<Gate> {
+    pub(crate) fn new(node: Arc<LocalNode>, executor: Arc<Executor>) -> Arc<Gate> {
         Arc::new(Gate {
             rules: gate::Gate::new(executor.service.clone()),
-            role: executor.node.role.clone(),
-            draining: executor.node.draining.clone(),
-            runtime: executor.node.runtime.clone(),
+            role: node.role.clone(),
+            draining: node.draining.clone(),
+            runtime: node.runtime.clone(),
+            node,
             executor,
             clocks: Mutex::default(),
         })
     }
 
     /// Admits a request.
-    pub(crate) async fn enter(&self, caller: Caller, intent: Intent<'_>) -> Result<Ticket, Refusal> {
-        Ok(Ticket::new(self.rules.enter(caller, intent).await?, &self.executor))
+    pub(crate) async fn enter(self: &Arc<Self>, caller: Caller, intent: Intent<'_>) -> Result<Ticket, Refusal> {
+        Ok(Ticket::new(self.rules.enter(caller, intent).await?, self))
     }
 
     /// Reads the wall clock of another member, in milliseconds since 1970.
@@ -79,7 +82,7 @@ impl Gate {
     }
 
     pub(crate) fn ledger(&self) -> &Arc<Ledger> {
-        &self.executor.node.ledger
+        &self.node.ledger
     }
 
     /// Counts the connection of a client for as long as its source exists, or returns why its quota refuses it.
@@ -90,7 +93,7 @@ impl Gate {
 
     /// Counts and sometimes logs that a caller exceeds a limit of this node.
     pub(crate) fn note_limit(&self, account: &Account, reason: &str) {
-        self.executor.node.load.note_limit(account, reason);
+        self.node.load.note_limit(account, reason);
     }
 
     pub(crate) fn request_limits(&self) -> RequestLimits {
@@ -99,16 +102,16 @@ impl Gate {
 
     /// Refuses a transaction with too many parts, before its API decodes them.
     pub(crate) fn check_transaction_parts(&self, parts: usize) -> Result<(), Refused> {
-        self.request_limits().check_transaction_parts(parts).inspect_err(|it| self.executor.node.times.count(it.code()))
+        self.request_limits().check_transaction_parts(parts).inspect_err(|it| self.node.times.count(it.code()))
     }
 
     pub(crate) fn is_removed(&self) -> bool {
-        self.executor.node.removal.is_known()
+        self.node.removal.is_known()
     }
 
     /// Waits for an election. Returns false if the node has had no leader for too long.
     pub(crate) async fn finds_leader(&self) -> bool {
-        let node = &self.executor.node;
+        let node = &self.node;
         let wait =
             (ELECTION_TIMEOUTS * node.settings.election_timeout()).saturating_sub(node.freshness.since_leader_lost());
         timeout(wait, self.role.clone().wait_for(has_leader)).await.is_ok_and(|found| found.is_ok())
@@ -118,7 +121,7 @@ impl Gate {
     pub(crate) async fn cut_off(self: Arc<Self>) {
         let mut role = self.role.clone();
         while role.wait_for(|changed| !has_leader(changed)).await.is_ok() {
-            let wait = ELECTION_TIMEOUTS * self.executor.node.settings.election_timeout();
+            let wait = ELECTION_TIMEOUTS * self.node.settings.election_timeout();
             if timeout(wait, role.wait_for(has_leader)).await.is_err() {
                 return;
             }

@@ -12,7 +12,6 @@
 
 use super::streaming::{StartedResponse, begin};
 use super::{Intent, Refusal, Ticket};
-use crate::service::executor::Executor;
 use crate::service::long_reads::{FIRST_TIME_MAX, budget_of, quick_budget, short_of_memory};
 use prost::Message;
 use protocol::proto::client as wire;
@@ -53,7 +52,7 @@ impl Ticket {
     /// Admits a scan, and waits for its first piece.
     pub(crate) async fn scan(&self, request: wire::ScanRequest) -> Result<StartedResponse<wire::ScanReply>, Refusal> {
         let part = self.part(Intent::Scan(&request)).await?;
-        begin(|sink| drop(self.executor.node.runtime.spawn(part.clone().serve_scan(request.clone(), sink)))).await
+        begin(|sink| drop(self.gate.runtime.spawn(part.clone().serve_scan(request.clone(), sink)))).await
     }
 
     /// Serves the scan for which this ticket was issued.
@@ -67,11 +66,11 @@ impl Ticket {
 /// Waits until the state may be read, and returns the only piece of a small scan. An error of the read is left
 /// to the next attempt.
 async fn read_at_once(ticket: &Ticket, request: wire::ScanRequest) -> Result<Option<wire::ScanReply>, Refusal> {
-    let service = &ticket.executor.service;
+    let service = &ticket.gate.executor.service;
     let range = request.range.clone().unwrap_or_default();
     service.check_range(&range).and_then(|()| check_asked(request.revision))?;
     let sender = service.permissions(ticket.admitted.requester());
-    let state = ticket.executor.node.shared.clone();
+    let state = ticket.gate.node.shared.clone();
     let (began, beginning) = oneshot::channel();
     service.when_readable(ReadLevel::of(request.level(), request.age_ms_max)?, request.revision_min, move |allowed| {
         let read = |()| {
@@ -86,7 +85,8 @@ async fn read_at_once(ticket: &Ticket, request: wire::ScanRequest) -> Result<Opt
 
 /// Reads and sends until the range ends or the client leaves.
 async fn send_pieces(ticket: &Ticket, request: wire::ScanRequest, sink: &mut impl ScanSink) -> Result<(), Refusal> {
-    let Executor { node, service, .. } = &*ticket.executor;
+    let node = &ticket.gate.node;
+    let service = &ticket.gate.executor.service;
     let count = |bytes| ticket.admitted.record().tally.iter().for_each(|tally| tally.add_bytes(bytes));
     let whole = read_at_once(ticket, request.clone()).await?.map(|whole| (whole.encoded_len(), whole));
     let scans = if is_sorted(&request) { Resource::SortedScans } else { Resource::Scans };

@@ -1,9 +1,9 @@
 //! What an admitted request can do.
 
-use super::{CALL_TIMEOUT, Caller, Intent, Operation, Principal, Refusal};
+use super::{CALL_TIMEOUT, Caller, Gate, Intent, Operation, Principal, Refusal};
 use crate::clock::wall_clock_ms;
 use crate::node::status::NodeStatus;
-use crate::service::executor::{Executor, Outcome};
+use crate::service::executor::Outcome;
 use crate::service::host::ServerHost;
 use crate::service::listeners::Listeners;
 use prost::Message;
@@ -36,12 +36,12 @@ const LOGGED_NAME_MAX: usize = 128;
 #[derive(Clone)]
 pub(crate) struct Ticket {
     pub(crate) admitted: Arc<gate::Ticket<ServerHost>>,
-    pub(super) executor: Arc<Executor>,
+    pub(super) gate: Arc<Gate>,
 }
 
 impl Ticket {
-    pub(super) fn new(admitted: gate::Ticket<ServerHost>, executor: &Arc<Executor>) -> Ticket {
-        Ticket { admitted: Arc::new(admitted), executor: executor.clone() }
+    pub(super) fn new(admitted: gate::Ticket<ServerHost>, gate: &Arc<Gate>) -> Ticket {
+        Ticket { admitted: Arc::new(admitted), gate: gate.clone() }
     }
 
     pub(crate) fn caller(&self) -> &Caller {
@@ -54,7 +54,7 @@ impl Ticket {
 
     /// Admits a part of this request.
     pub(crate) async fn part(&self, intent: Intent<'_>) -> Result<Ticket, Refusal> {
-        Ok(Ticket::new(self.admitted.part(intent).await?, &self.executor))
+        Ok(Ticket::new(self.admitted.part(intent).await?, &self.gate))
     }
 
     /// Records the outcome of the request.
@@ -77,7 +77,7 @@ impl Ticket {
     /// Like [`call`](Ticket::call). Without `may_forward`, this node must be the leader.
     pub(crate) async fn execute(&self, request: Request, may_forward: bool) -> Outcome {
         let record = self.admitted.begin(&request).await?;
-        let outcome = self.executor.execute(&self.admitted, request, may_forward).await;
+        let outcome = self.gate.executor.execute(&self.admitted, request, may_forward).await;
         record.finish(outcome.as_ref().map(Some));
         outcome
     }
@@ -102,11 +102,11 @@ impl Ticket {
     }
 
     async fn attempt_control(&self, request: &Control) -> Result<control::Reply, Refusal> {
-        let Some(leader) = self.executor.other_leader() else {
-            return replica::serving::control::execute(&self.executor.service, request).await;
+        let Some(leader) = self.gate.executor.other_leader() else {
+            return replica::serving::control::execute(&self.gate.executor.service, request).await;
         };
         let user = Some(Permissions::of(self.admitted.requester()).user().unwrap_or_default().to_owned());
-        match self.executor.ask(&leader, &control::Request { kind: Some(request.clone()), user }).await {
+        match self.gate.executor.ask(&leader, &control::Request { kind: Some(request.clone()), user }).await {
             Ok(reply) => Message::decode(reply).map_err(|cause| Refusal::new(ErrorCode::Internal, cause.to_string())),
             Err(AdminError::Node(refused)) => Err(refused.into()),
             Err(AdminError::Broken(cause)) => Err(Refusal::new(ErrorCode::OutcomeUnknown, cause)),
@@ -116,7 +116,7 @@ impl Ticket {
     /// Finds the revision at a time, and the times of revisions.
     pub(crate) async fn times(&self, request: TimesRequest) -> Result<Times, Refusal> {
         let _part = self.admitted.part(Intent::Route(Operation::Times)).await?;
-        replica::serving::history::times(&self.executor.service, request).await
+        replica::serving::history::times(&self.gate.executor.service, request).await
     }
 
     /// Exchanges a password for a token.
@@ -126,24 +126,27 @@ impl Ticket {
         let logged_name = printable(name.as_bytes(), LOGGED_NAME_MAX);
         let (sender, token) = oneshot::channel();
         // The client may have disconnected.
-        self.executor.service.log_in(name, password, wall_clock_ms(), move |token| drop((turn, sender.send(token))));
+        self.gate
+            .executor
+            .service
+            .log_in(name, password, wall_clock_ms(), move |token| drop((turn, sender.send(token))));
         let token = token.await.unwrap_or(Err(Refusal::Stopping));
         if let Some(denial) = token.as_ref().err().filter(|it| it.code() == ErrorCode::Permission) {
             let address = self.caller().source.as_ref().and_then(|source| source.address());
             let action = Operation::LogIn.row().action;
-            self.executor.node.access_log.denied(Some(&logged_name), address, action, &denial.to_string());
+            self.gate.node.access_log.denied(Some(&logged_name), address, action, &denial.to_string());
         }
         token
     }
 
     /// Waits until the state is as fresh as the request asks for.
     pub(crate) async fn readable(&self, level: ReadLevel) -> Result<(), Refusal> {
-        self.executor.service.readable(level, None).await
+        self.gate.executor.service.readable(level, None).await
     }
 
     /// Waits until this node has applied an entry, or will never do so. Returns false if that takes too long.
     pub(crate) async fn applied(&self, index: LogIndex) -> bool {
-        let node = &self.executor.node;
+        let node = &self.gate.node;
         // A removed member receives no more entries, but the write is still committed.
         let waited = || async move {
             tokio::select! {
@@ -158,49 +161,59 @@ impl Ticket {
     }
 
     pub(crate) fn state(&self) -> &SharedState {
-        &self.executor.node.shared
+        &self.gate.node.shared
     }
 
     pub(crate) fn log(&self) -> LogReader {
-        self.executor.node.log.clone()
+        self.gate.node.log.clone()
     }
 
     pub(crate) fn members(&self) -> &Members {
-        &self.executor.node.members
+        &self.gate.node.members
     }
 
     pub(crate) fn listeners(&self) -> &Listeners {
-        &self.executor.node.listeners
+        &self.gate.node.listeners
     }
 
     pub(crate) fn settings(&self) -> Settings {
-        self.executor.node.settings.list()
+        self.gate.node.settings.list()
     }
 
     pub(crate) async fn status(&self) -> Result<NodeStatus, Refusal> {
-        self.executor.node.reporter.ask().await.ok_or(Refusal::Stopping)
+        self.gate.node.reporter.ask().await.ok_or(Refusal::Stopping)
     }
 
     /// Returns only the driver's status, which is cheap to get.
     pub(crate) async fn driver_status(&self) -> Result<DriverStatus, Refusal> {
-        self.executor.node.reporter.ask_driver().await.ok_or(Refusal::Stopping)
+        self.gate.node.reporter.ask_driver().await.ok_or(Refusal::Stopping)
     }
 
     pub(crate) async fn status_of(&self, member: &Member, wait: Duration) -> Result<StatusReply, String> {
-        self.executor.status_of(member, wait).await
+        self.gate.executor.status_of(member, wait).await
+    }
+
+    pub(crate) fn quotas(&self) -> control::Quotas {
+        self.gate.node.quotas()
+    }
+
+    /// Measures the load of this node for a second.
+    pub(crate) async fn load(&self) -> Load {
+        let node = &self.gate.node;
+        node.load.measure(&node.ledger, &node.shared.reader()).await
     }
 
     /// Measures the load of a member for a second.
     pub(crate) async fn load_of(&self, member: &Member, wait: Duration) -> Option<Load> {
         if member.id == self.members().own().0 {
-            return Some(self.executor.node.measure_load().await);
+            return Some(self.load().await);
         }
-        self.executor.operate(member, Kind::Load(Empty {}), wait).await
+        self.gate.executor.operate(member, Kind::Load(Empty {}), wait).await
     }
 
     /// Whether the state is older than this. A very large delete delays all nodes alike, so it does not count.
     pub(crate) fn is_behind(&self, age_max: Duration) -> bool {
-        let node = &self.executor.node;
+        let node = &self.gate.node;
         node.freshness.age().is_none_or(|age| age > age_max && !node.applied.has_deleted_many_within(age_max))
     }
 
