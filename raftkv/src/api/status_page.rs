@@ -11,7 +11,7 @@ use crate::maintenance::Maintenance;
 use crate::maintenance::diagnostics::{MetricsPage, metrics_page};
 use crate::node::disk::descriptors::STATUS_CONNECTIONS_MAX;
 use crate::node::status::NodeStatus;
-use crate::service::gate::{Caller, Intent, Operation, Refusal};
+use crate::service::gate::{Caller, Intent, Operation, ProbeTicket, Refusal};
 use axum::body::{Body, to_bytes};
 use axum::extract::State;
 use axum::http::{HeaderMap, Request, StatusCode, header};
@@ -95,8 +95,9 @@ async fn status(State(node): State<Arc<Maintenance>>) -> Result<Json<NodeStatus>
 }
 
 async fn health(State(node): State<Arc<Maintenance>>) -> Result<&'static str, Failure> {
-    let ticket = node.gate.enter(Caller::LOCAL, Intent::Route(Operation::Probe)).await.map_err(failure)?;
-    let restrictions = ticket.state().reader().restrictions();
+    let ticket: ProbeTicket =
+        node.gate.enter(Caller::LOCAL, Intent::Route(Operation::Probe)).await.map_err(failure)?.into();
+    let restrictions = ticket.restrictions();
     if let Some(reason) = node.diagnostics.health.unfitness() {
         return Err((StatusCode::SERVICE_UNAVAILABLE, reason.to_owned()));
     }

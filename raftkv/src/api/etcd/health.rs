@@ -1,13 +1,11 @@
 //! Endpoints that load balancers and etcd clients use without a certificate: `/health`, `/version`
 //! and the gRPC health service.
 
-use super::maintenance::alarms::full_member;
 use super::{API_VERSION, EtcdService, STORAGE_VERSION};
-use crate::service::gate::{CALL_TIMEOUT, Ticket};
-use axum::extract::State;
+use crate::service::gate::{CALL_TIMEOUT, ProbeTicket};
+use axum::extract::{Extension, State};
 use axum::http::{StatusCode, Uri};
 use axum::{Json, Router};
-use replica::serving::requests::ReadLevel;
 use serde::Serialize;
 use std::sync::Arc;
 use storage::payload::AlarmKind;
@@ -33,7 +31,11 @@ pub(crate) struct Health {
 
 /// Reports whether the cluster can serve clients through this member. With `serializable=true`,
 /// only this member is checked. With `exclude=NOSPACE`, a full cluster counts as healthy.
-pub(crate) async fn health(api: State<Arc<EtcdService>>, ticket: Ticket, uri: Uri) -> (StatusCode, Json<Health>) {
+pub(crate) async fn health(
+    api: State<Arc<EtcdService>>,
+    Extension(ticket): Extension<ProbeTicket>,
+    uri: Uri,
+) -> (StatusCode, Json<Health>) {
     let has_parameter = |parameter: &str| uri.query().unwrap_or_default().split('&').any(|each| each == parameter);
     match api.unhealthy_reason(&ticket, has_parameter("serializable=true"), has_parameter("exclude=NOSPACE")).await {
         None => (StatusCode::OK, Json(Health { health: "true", reason: String::new() })),
@@ -43,7 +45,7 @@ pub(crate) async fn health(api: State<Arc<EtcdService>>, ticket: Ticket, uri: Ur
 
 impl EtcdService {
     /// Returns the reason why clients cannot be served, in etcd's wording.
-    async fn unhealthy_reason(&self, ticket: &Ticket, stale: bool, full: bool) -> Option<String> {
+    async fn unhealthy_reason(&self, ticket: &ProbeTicket, stale: bool, full: bool) -> Option<String> {
         // Liveness probes use the serializable check, and a restart would not help.
         if !stale && let Some(reason) = self.diagnostics.health.unfitness() {
             return Some(format!("RANGE ERROR:{}", reason.trim_end()));
@@ -54,11 +56,11 @@ impl EtcdService {
         if let Some(fault) = self.diagnostics.certificates.in_use().fault() {
             return Some(fault.trim_end().to_owned());
         }
-        let restrictions = ticket.state().reader().restrictions();
+        let restrictions = ticket.restrictions();
         if restrictions.has_alarm(AlarmKind::Corrupt) {
             return Some("ALARM CORRUPT".to_owned());
         }
-        let is_full = async || if stale { status.full } else { full_member(ticket, &status).await.is_some() };
+        let is_full = async || if stale { status.full } else { ticket.is_full(&status).await };
         if !full && (restrictions.has_alarm(AlarmKind::NoSpace) || is_full().await) {
             return Some("ALARM NOSPACE".to_owned());
         }
@@ -74,8 +76,7 @@ impl EtcdService {
         if let Some(obstacle) = self.diagnostics.health.obstacle(status.node) {
             return Some(format!("RANGE ERROR:{obstacle}"));
         }
-        let read = ticket.readable(ReadLevel::Linearizable);
-        match timeout(CALL_TIMEOUT, read).await {
+        match timeout(CALL_TIMEOUT, ticket.readable()).await {
             Ok(Ok(())) => None,
             Ok(Err(error)) => Some(format!("RANGE ERROR:{error}")),
             Err(_) => Some("RANGE ERROR:etcdserver: request timed out".to_owned()),

@@ -29,7 +29,7 @@ use crate::api::etcd::{self, EtcdService, GrpcMetrics, JsonCalls, hold_slot, wit
 use crate::config::{ApiConfig, Configuration};
 use crate::maintenance::Maintenance;
 use crate::maintenance::diagnostics::Diagnostics;
-use crate::service::gate::{Api, Gate, Operation, Ticket};
+use crate::service::gate::{Api, Gate, Operation, ProbeTicket, Ticket};
 use access::Connection;
 use axum::Router;
 use axum::extract::{Extension, FromRequestParts, Request, State};
@@ -152,7 +152,11 @@ async fn pass_gate(
         Err(refusal) if etcd::is_grpc(&head.headers) => return etcd::status_of(refusal).into_http(),
         Err(refusal) => return Problem::from(refusal).into_response(),
     };
-    head.extensions.insert(ticket.clone());
+    if matches!(operation, Operation::Probe | Operation::HealthCheck) {
+        head.extensions.insert(ProbeTicket::from(ticket.clone()));
+    } else {
+        head.extensions.insert(ticket.clone());
+    }
     hold_slot(ticket, api.while_valid(token, next.run(Request::from_parts(head, body)).await))
 }
 
@@ -160,7 +164,7 @@ impl<S: Sync> FromRequestParts<S> for Ticket {
     type Rejection = Infallible;
 
     async fn from_request_parts(head: &mut Parts, _: &S) -> Result<Ticket, Infallible> {
-        Ok(head.extensions.remove().expect("every route has passed the gate"))
+        Ok(head.extensions.remove().expect("every route but a probe gets this ticket at the gate"))
     }
 }
 

@@ -4,11 +4,13 @@
 //! callers, reserve memory, and learn whether the node has a leader or is shutting down.
 
 mod folders;
+mod probe;
 mod scans;
 pub(crate) mod streaming;
 mod ticket;
 mod watches;
 
+pub(crate) use probe::ProbeTicket;
 pub(crate) use replica::gate::{Api, CALL_TIMEOUT, Caller, Intent, Operation, Principal};
 pub(crate) use replica::serving::refusal::Refusal;
 pub(crate) use scans::ScanSink;

@@ -15,7 +15,7 @@ use protocol::proto::control::request::Kind as Control;
 use protocol::proto::operations::request::Kind;
 use protocol::proto::operations::{Empty, Load, Settings, Times, TimesRequest};
 use protocol::sharing::{Account, Resource};
-use raft::LogIndex;
+use raft::{LogIndex, NodeId};
 use replica::cluster::members::Members;
 use replica::consensus::driver::DriverStatus;
 use replica::consensus::shared_state::SharedState;
@@ -31,6 +31,8 @@ use transport::AdminError;
 
 /// Anybody can send a name with a login, so the access log shortens it.
 const LOGGED_NAME_MAX: usize = 128;
+/// The leader's status is needed most when the leader hangs, so nobody waits long for it.
+const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The only way in which an API reaches the state, the log or other members. Clones share the slot.
 #[derive(Clone)]
@@ -211,10 +213,17 @@ impl Ticket {
         self.gate.executor.operate(member, Kind::Load(Empty {}), wait).await
     }
 
-    /// Whether the state is older than this. A very large delete delays all nodes alike, so it does not count.
-    pub(crate) fn is_behind(&self, age_max: Duration) -> bool {
-        let node = &self.gate.node;
-        node.freshness.age().is_none_or(|age| age > age_max && !node.applied.has_deleted_many_within(age_max))
+    /// Returns the leader if it refuses writes for lack of space. The sizes of the members' states
+    /// differ, so this node speaks for itself only if no other leader responds.
+    pub(crate) async fn full_member(&self, own: &NodeStatus) -> Option<u64> {
+        let leader = own.leader.filter(|leader| *leader != own.node);
+        let leader = leader.and_then(|leader| self.members().view().members.get(&NodeId(leader)).cloned());
+        if let Some(leader) = leader
+            && let Ok(status) = self.status_of(&leader, LEADER_TIMEOUT).await
+        {
+            return status.full.then_some(leader.id);
+        }
+        own.full.then_some(own.node)
     }
 
     /// Whether the caller may learn who holds the most of a shared limit. Anybody on the machine can read the status page.

@@ -6,18 +6,13 @@
 use crate::api::etcd::EtcdApi;
 use crate::api::etcd::errors::{status_of, too_many_requests};
 use crate::node::status::NodeStatus;
-use crate::service::gate::{Intent, Ticket};
+use crate::service::gate::Intent;
 use etcd_api::etcdserverpb::alarm_request::AlarmAction;
 use etcd_api::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
 use protocol::proto::client::Header;
 use protocol::proto::control;
 use protocol::proto::control::request::Kind;
-use raft::NodeId;
-use std::time::Duration;
 use tonic::Status;
-
-/// The status is needed most when the leader hangs, so it does not wait long.
-const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl EtcdApi {
     /// Returns the alarms that were asked for, or the alarm that was raised or disarmed.
@@ -58,24 +53,11 @@ impl EtcdApi {
         let restrictions = self.ticket.state().reader().restrictions();
         let raised = restrictions.alarms.iter().map(|it| AlarmMember { member_id: it.member, alarm: it.kind as i32 });
         let mut alarms: Vec<AlarmMember> = raised.collect();
-        if let Some(member_id) = full_member(&self.ticket, status).await {
+        if let Some(member_id) = self.ticket.full_member(status).await {
             let full = AlarmMember { member_id, alarm: AlarmType::Nospace.into() };
             alarms.retain(|alarm| *alarm != full);
             alarms.push(full);
         }
         alarms
     }
-}
-
-/// Returns the leader if it refuses writes for lack of space. The sizes of the members' states
-/// differ, so this node speaks for itself only if no other leader responds.
-pub(in crate::api::etcd) async fn full_member(ticket: &Ticket, own: &NodeStatus) -> Option<u64> {
-    let leader = own.leader.filter(|leader| *leader != own.node);
-    let leader = leader.and_then(|leader| ticket.members().view().members.get(&NodeId(leader)).cloned());
-    if let Some(leader) = leader
-        && let Ok(status) = ticket.status_of(&leader, LEADER_TIMEOUT).await
-    {
-        return status.full.then_some(leader.id);
-    }
-    own.full.then_some(own.node)
 }

@@ -1,6 +1,6 @@
 //! The `Maintenance` service.
 
-pub(super) mod alarms;
+mod alarms;
 mod snapshot;
 
 use super::call::reply;

@@ -5,9 +5,9 @@ use crate::api::http::parameters::Parameters;
 use crate::api::http::problem::Problem;
 use crate::maintenance::diagnostics::{MetricsPage, metrics_page};
 use crate::node::status::{NodeStatus, role_name};
-use crate::service::gate::Ticket;
+use crate::service::gate::{ProbeTicket, Ticket};
 use axum::Json;
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use futures_util::stream::{Stream, unfold};
@@ -43,7 +43,7 @@ pub(crate) async fn metrics(
 }
 
 /// Fails if the driver is stuck, which only a restart fixes.
-pub(crate) async fn is_alive(ticket: Ticket) -> (StatusCode, &'static str) {
+pub(crate) async fn is_alive(Extension(ticket): Extension<ProbeTicket>) -> (StatusCode, &'static str) {
     match timeout(DRIVER_TIMEOUT, ticket.driver_status()).await {
         Ok(_) => (StatusCode::OK, "ok\n"),
         Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "the node's Raft thread is stuck; restart the node\n"),
@@ -51,7 +51,10 @@ pub(crate) async fn is_alive(ticket: Ticket) -> (StatusCode, &'static str) {
 }
 
 /// Reports whether clients should be sent to this node, and if not, why.
-pub(crate) async fn is_ready(State(api): State<Arc<HttpApi>>, ticket: Ticket) -> (StatusCode, &'static str) {
+pub(crate) async fn is_ready(
+    State(api): State<Arc<HttpApi>>,
+    Extension(ticket): Extension<ProbeTicket>,
+) -> (StatusCode, &'static str) {
     if let Some(reason) = api.diagnostics.health.unfitness() {
         return (StatusCode::SERVICE_UNAVAILABLE, reason);
     }
@@ -63,7 +66,7 @@ pub(crate) async fn is_ready(State(api): State<Arc<HttpApi>>, ticket: Ticket) ->
         Some(status) if status.under_repair => "this node is waiting for its data from the other nodes\n",
         Some(status) if status.leader.is_none() => "no leader is known\n",
         Some(_) if ticket.is_behind(AGE_MAX) => "this node has not caught up with the leader yet\n",
-        Some(_) if ticket.state().reader().is_migrating() => "a migration from etcd is in progress\n",
+        Some(_) if ticket.restrictions().is_migrating() => "a migration from etcd is in progress\n",
         Some(_) => return (StatusCode::OK, "ok\n"),
     };
     (StatusCode::SERVICE_UNAVAILABLE, reason)
