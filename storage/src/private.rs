@@ -24,7 +24,8 @@ pub fn directory() -> DirBuilder {
 }
 
 /// Returns the options for a file that is closed to other users.
-pub(crate) fn file() -> OpenOptions {
+#[must_use]
+pub fn file() -> OpenOptions {
     let mut options = OpenOptions::new();
     options.mode(0o666 & !OTHERS);
     options

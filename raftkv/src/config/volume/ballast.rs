@@ -8,7 +8,7 @@
 use super::{BLOCK_BYTES, DataVolume, allocated_bytes, reported_space};
 use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate};
 use rustix::io::Errno;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 
@@ -44,7 +44,7 @@ impl DataVolume {
         if bytes == before {
             return;
         }
-        let mut options = OpenOptions::new();
+        let mut options = storage::private::file();
         let resized =
             options.write(true).create(true).truncate(false).open(self.data_dir.join(BALLAST)).and_then(|file| {
                 if bytes < before {
