@@ -170,7 +170,7 @@ test-ecosystem: build ## Migrate real programs from etcd under faults (needs Go 
 	@scripts/setup ecosystem etcd old-etcd
 	python3 -B tests/ecosystem/run.py ecosystem "$(CARGO_TARGET_DIR)/release" $(ONLY)
 
-test-upgrade: build ## Upgrade a cluster of each release under load, and roll it back
+test-upgrade: build ## Upgrade a cluster of the last release under load, and roll it back
 	@scripts/setup released
 	$(RELEASE_TESTS) --ignored released_programs:: compatibility::upgrade::
 

@@ -38,7 +38,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # `make test-upgrade` builds earlier releases.
+          # `make test-upgrade` builds the last release.
           fetch-depth: 0
           persist-credentials: false
       - name: Trust the checkout, which belongs to the runner's user

@@ -53,26 +53,25 @@ func (r *run) prepareIntruder(admin *clientv3.Client) {
 }
 
 // startIntruder lets a user without a role try the forbidden requests at every member, and most often at
-// those that are in trouble. The last release is known to let that user in.
+// those that are in trouble.
 func (r *run) startIntruder() {
 	for index, m := range r.members {
 		cheap, native := r.attempts(m)
-		if index == 0 && !m.isOld.Load() {
+		if index == 0 {
 			r.requireDenials(slices.Concat(cheap, native))
 		}
-		try := func(pause time.Duration, attempts []attempt, mayReachOld func() bool) {
+		try := func(pause time.Duration, attempts []attempt) {
 			r.monitors.overlap(pause, func(ctx context.Context) {
 				// A stall affects every member, but sending at the full rate to more than three would overload two cores.
 				isStalled := r.mayStall.Load() && rand.N(len(r.members)) < 3
 				isDue := m.isSuspect.Load() || isStalled || rand.N(10) == 0
-				if chosen := attempts[rand.N(len(attempts))]; isDue && !mayReachOld() && chosen.send(ctx) == nil {
+				if chosen := attempts[rand.N(len(attempts))]; isDue && chosen.send(ctx) == nil {
 					r.violate(intrusion, "%v has served a user without a role: %s", m, chosen.name)
 				}
 			})
 		}
-		try(25*time.Millisecond, cheap, m.isOld.Load)
-		// The CLI discovers the other members, and some commands ask all of them.
-		try(500*time.Millisecond, native, r.hasOldMember)
+		try(25*time.Millisecond, cheap)
+		try(500*time.Millisecond, native)
 	}
 }
 

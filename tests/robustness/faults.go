@@ -22,8 +22,6 @@ type fault struct {
 	// The manual says that the node exits, or that the cluster rejects writes.
 	mayExit, stopsWrites bool
 	needsBackup          bool
-	// The last release does not cope with the fault.
-	needsUpgrade bool
 	// A RocksDB compaction may end the fault, because it can still read the files that are open.
 	mayHeal bool
 	// Writes use the leader's whole link, so a member that is behind receives entries no faster than they are written.
@@ -71,30 +69,30 @@ var faults = []fault{
 	{name: "partition", inject: onLinks(bed.Link{Loss: 1, BothWays: true})},
 	{name: "one-way partition", inject: onLinks(bed.Link{Loss: 1})},
 	{name: "partition of all", inject: onMachine(bed.Fault{Link: &bed.Link{Loss: 1}}), scope: ofMajority},
-	{name: "packet loss", inject: onLinks(bed.Link{Loss: 0.25}), needsUpgrade: true},
-	{name: "narrow link", inject: onLinks(bed.Link{Protocol: "udp", BitsPerSecond: 1_000_000, BothWays: true}), delaysHandover: true, needsUpgrade: true},
+	{name: "packet loss", inject: onLinks(bed.Link{Loss: 0.25})},
+	{name: "narrow link", inject: onLinks(bed.Link{Protocol: "udp", BitsPerSecond: 1_000_000, BothWays: true}), delaysHandover: true},
 	{name: "long link", inject: onLinks(bed.Link{Delay: 50 * time.Millisecond, BothWays: true}), scope: ofPath, isSilent: true},
 	{name: "reordering", inject: onLinks(bed.Link{Reorder: 0.05, BothWays: true}), scope: ofPath, isSilent: true},
-	{name: "dead flow", inject: onLinks(bed.Link{DeadFlows: true, BothWays: true}), scope: ofPath, isSilent: true, needsUpgrade: true},
-	{name: "blocked UDP", inject: onLinks(bed.Link{Protocol: "udp", Loss: 1, BothWays: true}), scope: ofPath, needsUpgrade: true},
-	{name: "broken link", inject: breakLink, scope: ofLink, needsUpgrade: true},
+	{name: "dead flow", inject: onLinks(bed.Link{DeadFlows: true, BothWays: true}), scope: ofPath, isSilent: true},
+	{name: "blocked UDP", inject: onLinks(bed.Link{Protocol: "udp", Loss: 1, BothWays: true}), scope: ofPath},
+	{name: "broken link", inject: breakLink, scope: ofLink},
 
 	{name: "slow syncs", inject: onDisk(bed.Disk{Call: bed.Sync, Delay: 400 * time.Millisecond})},
 	{name: "hanging syncs", inject: onDisk(bed.Disk{Call: bed.Sync, Hang: true})},
-	{name: "hanging flush", inject: onDisk(bed.Disk{Call: bed.Sync, Path: tablePath, Hang: true}), needsUpgrade: true},
+	{name: "hanging flush", inject: onDisk(bed.Disk{Call: bed.Sync, Path: tablePath, Hang: true})},
 	{name: "failing syncs", inject: thenRestart(onDisk(bed.Disk{Call: bed.Sync, Errno: ioError})), mayExit: true},
 	{name: "slow reads", inject: onDisk(bed.Disk{Call: bed.Read, Path: tablePath, Delay: 10 * time.Millisecond}), isSilent: true},
-	{name: "hanging reads", inject: onDisk(bed.Disk{Call: bed.Read, Path: tablePath, Hang: true}), needsUpgrade: true},
-	{name: "failing reads", inject: thenRestart(onDisk(bed.Disk{Call: bed.Read, Path: tablePath, Errno: ioError})), mayExit: true, needsUpgrade: true},
+	{name: "hanging reads", inject: onDisk(bed.Disk{Call: bed.Read, Path: tablePath, Hang: true})},
+	{name: "failing reads", inject: thenRestart(onDisk(bed.Disk{Call: bed.Read, Path: tablePath, Errno: ioError})), mayExit: true},
 	{name: "full volume", inject: thenRestart(onMachine(bed.Fault{Fill: &bed.Fill{}})), mayExit: true, stopsWrites: true},
-	{name: "damaged table", inject: onFiles(bed.Fault{Damage: tables}), mayExit: true, isSilent: true, needsUpgrade: true},
+	{name: "damaged table", inject: onFiles(bed.Fault{Damage: tables}), mayExit: true, isSilent: true},
 	{name: "damaged log", inject: onFiles(bed.Fault{Damage: "wal/*.wal"}), mayExit: true, isSilent: true},
-	{name: "deleted tables", inject: onFiles(bed.Fault{Delete: tables}), mayExit: true, mayHeal: true, needsUpgrade: true},
+	{name: "deleted tables", inject: onFiles(bed.Fault{Delete: tables}), mayExit: true, mayHeal: true},
 	{name: "lost backup file", inject: loseBackupFile, scope: ofNobody, isSilent: true, needsBackup: true},
 
-	{name: "fleet of writers", inject: startFleet, scope: ofNobody, isSilent: true, fillsLink: true, needsUpgrade: true},
-	{name: "watches behind", inject: resumeWatches, scope: ofNobody, isSilent: true, needsUpgrade: true},
-	{name: "stalled watchers", inject: stallWatchers, scope: ofNobody, isSilent: true, needsUpgrade: true},
+	{name: "fleet of writers", inject: startFleet, scope: ofNobody, isSilent: true, fillsLink: true},
+	{name: "watches behind", inject: resumeWatches, scope: ofNobody, isSilent: true},
+	{name: "stalled watchers", inject: stallWatchers, scope: ofNobody, isSilent: true},
 }
 
 // begin starts a fault of the test bed, which lasts until its remedy is called or the test ends.

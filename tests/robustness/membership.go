@@ -101,7 +101,3 @@ func (r *run) upgradeOne() (wasOld bool) {
 	r.recover()
 	return true
 }
-
-func (c *cluster) hasOldMember() bool {
-	return slices.ContainsFunc(c.members, func(m *member) bool { return m.isOld.Load() })
-}

@@ -1,10 +1,8 @@
 package robustness
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -94,7 +92,7 @@ func (r *run) checkRecovery(recorded *model, reported []time.Time) (restorable [
 	slices.Reverse(reported)
 	rand.Shuffle(len(reported)-1, func(a, b int) { reported[a+1], reported[b+1] = reported[b+1], reported[a+1] })
 	for _, at := range reported[:min(len(reported), r.limits.restores)] {
-		revision, isExact := r.rehearse(recorded, r.backupAt(at)...)
+		revision, isExact := r.rehearse(recorded, backupAt(at)...)
 		if !isExact {
 			continue
 		}
@@ -108,28 +106,9 @@ func (r *run) checkRecovery(recorded *model, reported []time.Time) (restorable [
 	return restorable
 }
 
-// backupAt returns the arguments that restore a time of the running cluster. If that cluster descends from a time before
-// the upgrade, its backups cannot name their origin, so the operator must choose its history.
-func (r *run) backupAt(at time.Time) []string {
-	source := []string{backupDir, "--at", at.Format(time.RFC3339)}
-	if r.plan.start != lastRelease {
-		return source
-	}
-	// The command also lists the histories when it fails because a file is missing.
-	printed, _ := exec.Command(program("raftkv"), "catalog", "--json", backupDir).Output()
-	var newest struct{ History, Parent string }
-	origins := 0
-	for line := range bytes.Lines(printed) {
-		newest.Parent = ""
-		r.check(json.Unmarshal(line, &newest))
-		if newest.Parent == "" {
-			origins++
-		}
-	}
-	if origins > 1 {
-		return append(source, "--history", newest.History)
-	}
-	return source
+// backupAt returns the arguments that restore a time of the running cluster.
+func backupAt(at time.Time) []string {
+	return []string{backupDir, "--at", at.Format(time.RFC3339)}
 }
 
 // checkDate checks that a revision was the latest at about this time.
@@ -202,7 +181,7 @@ func restoreCluster(r *run, s scene) (verification, error) {
 	r.insist("snapshot", "save", source[0])
 	recorded, times := r.endHistory()
 	if len(times) > 0 {
-		source = r.backupAt(times[s.variant%len(times)])
+		source = backupAt(times[s.variant%len(times)])
 	}
 	r.check(r.Erase())
 	for _, m := range r.members {

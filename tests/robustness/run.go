@@ -119,8 +119,6 @@ func (r *run) endHistory() (*model, []time.Time) {
 }
 
 func (r *run) perform(s step) {
-	for s.fault.needsUpgrade && r.upgradeOne() {
-	}
 	ordered := r.fromLeader()
 	var scenes []scene
 	var victims []*member

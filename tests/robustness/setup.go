@@ -36,7 +36,7 @@ func (r *run) setUp() {
 	ctx, cancel := context.WithCancel(r.t.Context())
 	defer cancel()
 	admin := r.etcd(ctx, r.user("admin"))
-	// This also waits for the format that the other commands need.
+	// A new cluster of the last release accepts this only after it has raised its format.
 	r.insist("settings", "set", "compact_early", fmt.Sprint(r.plan.earlyCompaction))
 	r.fill(admin, coldPrefix, coldKeys, 100_000)
 	r.insist("role", "add", programRole)

@@ -233,7 +233,6 @@ func (t *traffic) compact(ctx context.Context, client *clientv3.Client) {
 }
 
 // follow watches a prefix until the context is canceled. After a compaction, it starts a new watch.
-// The last release also ends watches at a rate quota.
 func (t *traffic) follow(ctx context.Context, c *cluster, client *clientv3.Client, prefix string, reached *atomic.Int64) {
 	for ctx.Err() == nil {
 		w := &watch{prefix: prefix, from: max(t.first, t.last()-rand.N[int64](keptRevisions))}
@@ -244,7 +243,7 @@ func (t *traffic) follow(ctx context.Context, c *cluster, client *clientv3.Clien
 			if received.CompactRevision != 0 {
 				// The client then repeats the reason for which any earlier watch of the stream was refused.
 				break
-			} else if err := received.Err(); err != nil && ctx.Err() == nil && !c.hasOldMember() {
+			} else if err := received.Err(); err != nil && ctx.Err() == nil {
 				c.violate(watchEnds, "a watch of %s has ended: %v", prefix, err)
 			} else if err == nil {
 				w.responses = append(w.responses, response{eventsOf(received.Events), received.Header.Revision, time.Now()})

@@ -1,23 +1,17 @@
-//! Tests clusters that were created by the programs of each release. `make test-upgrade` runs these tests.
+//! Tests this version together with the programs of the last release. `make test-upgrade` runs these tests.
 
 use crate::common::load::Load;
 use crate::common::shell::node_options;
 use crate::common::{Cluster, RAFTKV, TestNode, eventually, tool};
-use raftkv::config::{Configuration, FILE_NAME};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use storage::format::STATE_FORMAT;
 
-/// The commit of each release, and its newest format.
-const RELEASES: [(&str, u32); 4] = [("48d0830", 4), ("190ac42", 5), ("46cb5d9", 6), ("94bd4dc", 7)];
+/// The newest format of the release in `releases.txt`.
+const RELEASED_FORMAT: u32 = 8;
 
-fn program(commit: &str, name: &str) -> PathBuf {
-    tool(&format!("released-{commit}"), name)
-}
-
-#[test]
-fn every_release_is_tested() {
-    assert!(include_str!("releases.txt").lines().eq(RELEASES.map(|(commit, _)| commit)));
+fn program(name: &str) -> PathBuf {
+    tool(&format!("released-{}", include_str!("releases.txt").trim_end()), name)
 }
 
 /// Performs a rolling restart with this binary. Each node is the leader for a while.
@@ -39,53 +33,30 @@ async fn all_are_at(cluster: &Cluster, format: u32) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the released programs: make test-upgrade"]
-async fn each_release_is_upgraded_under_load_and_goes_back_before_the_new_format() {
-    for (commit, format) in RELEASES {
-        upgrade(commit, format).await;
-    }
-}
-
-async fn upgrade(commit: &str, old_format: u32) {
-    let old = program(commit, "raftkv");
-    let old_cli = program(commit, "raftkv-cli").display().to_string();
-    // The first release has neither backups nor an issuer for the nodes' certificates.
-    let is_first = commit == RELEASES[0].0;
+async fn the_last_release_is_upgraded_and_rolled_back_under_load() {
+    let old = program("raftkv");
+    let old_cli = program("raftkv-cli").display().to_string();
     let mut cluster = Cluster { nodes: Vec::new(), folder: tempfile::tempdir().unwrap() };
     cluster.sh(&format!("{} init --dir out {}", old.display(), node_options(3)));
-    cluster.sh(&format!("sed -i '/^.node.$/a format_max = {old_format}' out/n1/raftkv.toml"));
+    cluster.sh(&format!("sed -i '/^.node.$/a format_max = {RELEASED_FORMAT}' out/n1/raftkv.toml"));
     for name in ["n1", "n2", "n3"] {
-        let folder = cluster.out().join(name);
-        let mut node = TestNode {
-            name: name.into(),
-            config: Configuration::load(&folder.join(FILE_NAME)).unwrap(),
-            folder,
-            child: None,
-            machine: None,
-        };
+        let mut node = TestNode::at(name, cluster.out().join(name));
         node.start_with(Command::new(&old));
         cluster.nodes.push(node);
     }
-    all_are_at(&cluster, old_format).await;
+    all_are_at(&cluster, RELEASED_FORMAT).await;
     cluster.sh(&format!(
         "{old_cli} bench put --keys 2000 --prefix data/ --seconds 2s; {old_cli} put data/leased x --ttl 1h"
     ));
     let export = format!("{old_cli} export --prefix data/");
-    let (data, load) = (cluster.sh(&export), Load::start(&cluster).await);
+    let data = cluster.sh(&export);
+    let load = Load::start(&cluster).await;
     cluster.says("raftkv-cli status", 0, "1 more may fail");
-    if is_first {
-        cluster.says("raftkv-cli snapshot save b", 2, "newer than this node");
-    } else {
-        cluster.sh(&format!("{old_cli} snapshot save b"));
-    }
+    cluster.sh(&format!("{old_cli} snapshot save b"));
 
     roll(&mut cluster, &load, RAFTKV.as_ref()).await;
-    if is_first {
-        cluster.sh("raftkv-cli snapshot save b");
-        cluster.says("raftkv-cli cert renew --ca out/ca", 0, "cannot renew their certificates automatically");
-        cluster.says("raftkv-cli member add n4 --token", 2, "rotate-ca");
-    }
     roll(&mut cluster, &load, &old).await;
-    all_are_at(&cluster, old_format).await;
+    all_are_at(&cluster, RELEASED_FORMAT).await;
     assert_eq!(cluster.sh(&export), data);
 
     cluster.sh("sed -i /format_max/d out/n1/raftkv.toml");
@@ -94,11 +65,12 @@ async fn upgrade(commit: &str, old_format: u32) {
     cluster.sh("raftkv-cli cert rotate-ca --ca out/ca; raftkv-cli cert rotate-ca --ca out/ca --finish");
     cluster.grow("n4").await;
     load.finish().await;
-    // The old client accepts a certificate from an intermediate issuer.
     assert_eq!(cluster.sh(&format!("{export} --endpoints {}", cluster.nodes[3].client_address())), data);
     assert_eq!(cluster.restored("b", 1).await.sh(&export), data);
+    let statuses = cluster.settled().await;
+    assert!(statuses.iter().all(|status| status.state_hash == statuses[0].state_hash), "{statuses:#?}");
     cluster.nodes[0].stop();
-    if old_format < STATE_FORMAT {
+    if statuses[0].format > RELEASED_FORMAT {
         cluster.says(&format!("{} start --dir out/n1", old.display()), 8, "nothing was changed");
     } else {
         cluster.nodes[0].start_with(Command::new(&old));
@@ -109,13 +81,12 @@ async fn upgrade(commit: &str, old_format: u32) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the released programs: make test-upgrade"]
-async fn the_locks_of_each_release_and_of_this_version_exclude_each_other() {
+async fn the_locks_of_the_last_release_and_of_this_version_exclude_each_other() {
     let cluster = Cluster::start(1).await;
-    for old in RELEASES.map(|(commit, _)| program(commit, "raftkv-cli").display().to_string()) {
-        for (holder, other) in [(old.as_str(), "raftkv-cli"), ("raftkv-cli", &old)] {
-            let try_lock = format!("{other} lock y --try -- echo held");
-            assert_eq!(cluster.sh(&format!("{holder} lock y -- sh -c '! {try_lock}'")), "");
-            assert_eq!(cluster.sh(&try_lock), "held");
-        }
+    let old = program("raftkv-cli").display().to_string();
+    for (holder, other) in [(old.as_str(), "raftkv-cli"), ("raftkv-cli", &old)] {
+        let try_lock = format!("{other} lock y --try -- echo held");
+        assert_eq!(cluster.sh(&format!("{holder} lock y -- sh -c '! {try_lock}'")), "");
+        assert_eq!(cluster.sh(&try_lock), "held");
     }
 }
