@@ -1,9 +1,11 @@
 //! Tests the program `compare`: the arguments that it rejects, how it starts processes, and a short
 //! run of each store.
 
-use crate::cargo::build_beside;
+use harness::programs::build_beside;
+use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
+use std::time::{Duration, Instant};
 
 fn compare() -> Command {
     Command::new(env!("CARGO_BIN_EXE_compare"))
@@ -44,18 +46,19 @@ fn conditions_that_cannot_take_effect_are_refused() {
 }
 
 #[test]
-fn a_supervised_program_runs_under_its_parent_only() {
-    let own_id = std::process::id().to_string();
-    let output = compare().args(["--supervised", &own_id, "/bin/echo", "alive"]).output().unwrap();
-    assert_eq!(
-        (output.status.success(), output.stdout.as_slice()),
-        (true, b"alive\n".as_slice()),
-        "{}",
-        stderr(&output)
-    );
-    // Process 1 is not the parent of this process.
-    let output = compare().args(["--supervised", "1", "/bin/echo", "alive"]).output().unwrap();
-    assert_eq!((output.status.success(), output.stdout.as_slice()), (false, b"".as_slice()), "{}", stderr(&output));
+fn the_nodes_do_not_outlive_a_killed_run() {
+    let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut command = short_run("--only raftkv --dir");
+    let mut run = command.arg(folder.path()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(run.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let nodes = lines.find_map(|line| serde_json::from_str::<[u32; 3]>(line.split_once("processes ")?.1).ok()).unwrap();
+    run.kill().and_then(|()| run.wait()).unwrap();
+    let deadline = Instant::now() + Duration::from_secs(60);
+    // A zombie has no executable.
+    while nodes.iter().any(|node| Path::new(&format!("/proc/{node}/exe")).exists()) {
+        assert!(Instant::now() < deadline, "some of {nodes:?} are still running");
+        std::thread::sleep(Duration::from_millis(20));
+    }
 }
 
 #[test]

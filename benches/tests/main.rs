@@ -2,6 +2,4 @@
 
 #![allow(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
-#[path = "../../raftkv/tests/common/cargo.rs"]
-mod cargo;
 mod compare;

@@ -2,7 +2,7 @@
 
 use crate::common::{Cluster, eventually, tool};
 use raftkv::launch::ports::free_runs_of_three;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -20,12 +20,12 @@ async fn with_node(place: &Cluster, options: &str, work: impl FnOnce(&str)) {
     let mut node = place.spawn(&format!("{variables} raftkv run --dev {options}"), "dev.log");
     let read = || fs::read_to_string(place.path("dev.log")).ok().filter(|text| text.contains("Ctrl-C"));
     let greeting = eventually("the greeting", || {
-        assert!(node.0.try_wait().unwrap().is_none(), "{}", fs::read_to_string(place.path("dev.log")).unwrap());
+        assert!(node.status().is_none(), "{}", fs::read_to_string(place.path("dev.log")).unwrap());
         std::future::ready(read())
     });
     work(&greeting.await);
-    kill_process(Pid::from_child(&node.0), Signal::TERM).unwrap();
-    assert!(node.0.wait().unwrap().success(), "{}", read().unwrap());
+    node.signal(Signal::TERM).unwrap();
+    assert!(node.wait().unwrap().success(), "{}", read().unwrap());
 }
 
 fn command_for_the_cli(greeting: &str) -> &str {

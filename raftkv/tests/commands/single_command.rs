@@ -23,7 +23,7 @@ async fn run(cluster: &mut Cluster, port: u16) {
     let child = command.args(["run", "--node", &format!("n1=127.0.0.1:{port}"), "--dir"]).arg(&out).stderr(log).spawn();
     eventually("a healthy node", async || probe(port).success().then_some(())).await;
     let mut node = TestNode::at("n1", out.join("n1"));
-    node.child = Some(child.unwrap());
+    node.child = Some(child.unwrap().into());
     cluster.nodes = vec![node];
 }
 

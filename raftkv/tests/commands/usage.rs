@@ -179,22 +179,21 @@ async fn a_clock_that_is_behind_is_waited_for() {
     let socket = std::os::unix::net::UnixDatagram::bind(folder.join("notify")).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
     let notified = Notified(socket);
-    let start = || {
-        let log = std::fs::File::options().create(true).append(true).open(folder.join("log")).unwrap();
+    let notifying = || {
         let mut command = Command::new(RAFTKV);
-        command.args(["start", "--dir"]).arg(&folder).env("NOTIFY_SOCKET", folder.join("notify")).stderr(log);
-        Some(command.spawn().unwrap())
+        command.env("NOTIFY_SOCKET", folder.join("notify"));
+        command
     };
 
     // A certificate that becomes valid tomorrow has the same effect as a clock that is a day late.
     certify(&cluster, SystemTime::now() + 24 * HOUR);
-    cluster.nodes[0].child = start();
+    cluster.nodes[0].start_with(notifying());
     let waiting = ["STATUS=waiting for the clock", "EXTEND_TIMEOUT_USEC="];
     notified.wait_for(&waiting);
     cluster.nodes[0].logs("not valid yet; check this machine's clock").await;
     assert!(cluster.nodes[0].stop().success(), "{}", cluster.nodes[0].log());
 
-    cluster.nodes[0].child = start();
+    cluster.nodes[0].start_with(notifying());
     notified.wait_for(&waiting);
     certify(&cluster, SystemTime::now() - HOUR / 2);
     notified.wait_for(&["READY=1", "STATUS=serving"]);

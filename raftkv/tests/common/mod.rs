@@ -3,7 +3,6 @@
 #![allow(unreachable_pub, reason = "all tests share this module")]
 
 pub mod bed;
-mod cargo;
 pub mod damage;
 pub mod help;
 pub mod https;
@@ -16,6 +15,7 @@ pub(crate) mod stalled;
 pub use programs::{RAFTKV, cli_binary, tool, with_mount};
 
 use bed::Machine;
+use harness::Process;
 use raftkv::config::{Configuration, FILE_NAME};
 use raftkv::http::fetch_status;
 use raftkv::launch;
@@ -24,7 +24,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::process::{Command, ExitStatus, Output, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
@@ -54,7 +54,7 @@ pub struct TestNode {
     pub name: String,
     pub folder: PathBuf,
     pub config: Configuration,
-    pub child: Option<Child>,
+    pub child: Option<Process>,
     /// The machine of the test bed, unless the node runs on loopback.
     pub machine: Option<Machine>,
 }
@@ -92,29 +92,13 @@ impl TestNode {
 
     /// Starts the node with a command that accepts the server's arguments.
     pub fn start_with(&mut self, command: Command) {
-        let log = fs::OpenOptions::new().create(true).append(true).open(self.folder.join("log")).unwrap();
-        self.start_logging_to(command, log.into());
-    }
-
-    /// Like [`start_with`](Self::start_with), with another destination for standard error.
-    pub fn start_logging_to(&mut self, mut command: Command, log: Stdio) {
         assert!(self.child.is_none(), "{} runs already", self.name);
-        let child = command
-            .args(["start", "--dir"])
-            .arg(&self.folder)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        self.child = Some(child);
+        self.child = Some(harness::node::start(command, &self.folder).unwrap());
     }
 
     /// Sends SIGKILL, and waits until the process has ended.
     pub fn kill(&mut self) {
-        let mut child = self.child.take().expect("it runs");
-        child.kill().unwrap();
-        let status = child.wait().unwrap();
+        let status = self.child.take().expect("it runs").kill();
         assert_eq!(status.signal(), Some(9), "{} had ended by itself ({status}):\n{}", self.name, self.log());
     }
 
@@ -140,18 +124,17 @@ impl TestNode {
     /// Sends SIGTERM, and waits until the process has ended.
     pub fn stop(&mut self) -> ExitStatus {
         self.signal(rustix::process::Signal::TERM);
-        wait_for_exit(&mut self.child.take().expect("it runs"))
+        self.wait()
     }
 
     /// Sends a signal.
     pub fn signal(&self, signal: rustix::process::Signal) {
-        let pid = rustix::process::Pid::from_child(self.child.as_ref().expect("it runs"));
-        rustix::process::kill_process(pid, signal).unwrap();
+        self.child.as_ref().expect("it runs").signal(signal).unwrap();
     }
 
     /// Waits until the process ends by itself.
     pub fn wait(&mut self) -> ExitStatus {
-        wait_for_exit(&mut self.child.take().expect("it runs"))
+        self.child.take().expect("it runs").wait().unwrap()
     }
 
     pub fn log(&self) -> String {
@@ -189,26 +172,6 @@ impl TestNode {
     }
 }
 
-impl Drop for TestNode {
-    fn drop(&mut self) {
-        if let Some(child) = &mut self.child {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
-}
-
-fn wait_for_exit(child: &mut Child) -> ExitStatus {
-    let deadline = Instant::now() + DEADLINE;
-    loop {
-        if let Some(status) = child.try_wait().unwrap() {
-            return status;
-        }
-        assert!(Instant::now() < deadline, "process {} does not end", child.id());
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
-
 /// A provisioned cluster.
 pub struct Cluster {
     pub nodes: Vec<TestNode>,
@@ -227,7 +190,7 @@ impl Cluster {
         cli_binary();
         let folder = tempfile::Builder::new().prefix("raftkv-test-").tempdir().unwrap();
         let out = folder.path().join("out");
-        launch::init(RAFTKV.as_ref(), &out, count, arguments).unwrap();
+        harness::node::init(RAFTKV.as_ref(), &out, &harness::node::free_addresses(count).unwrap(), arguments).unwrap();
         let nodes = (1..=count)
             .map(|number| {
                 let name = format!("n{number}");
@@ -277,20 +240,18 @@ impl Cluster {
     }
 
     async fn leader_now(&self) -> Option<usize> {
-        let running: Vec<usize> = (0..self.nodes.len()).filter(|node| self.nodes[*node].child.is_some()).collect();
-        let pages: Vec<_> = running.iter().map(|node| self.nodes[*node].status_page()).collect();
-        launch::agreed_leader(&pages).await.map(|leader| running[leader])
+        let mut statuses = Vec::new();
+        for (position, node) in self.nodes.iter().enumerate().filter(|(_, node)| node.child.is_some()) {
+            statuses.push((position, node.status().await?));
+        }
+        let (position, leader) = statuses.iter().find(|(_, status)| status.role == "leader")?;
+        let follows = |status: &NodeStatus| status.leader == Some(leader.node) && status.term == leader.term;
+        statuses.iter().all(|(_, status)| follows(status)).then_some(*position)
     }
 
     /// Fails the test if a node has ended by itself.
     pub fn assert_running(&mut self) {
-        for node in &mut self.nodes {
-            if let Some(child) = &mut node.child
-                && let Some(status) = child.try_wait().unwrap()
-            {
-                panic!("{} has ended by itself ({status}):\n{}", node.name, node.log());
-            }
-        }
+        self.nodes.iter_mut().flat_map(|node| &mut node.child).try_for_each(Process::check_running).unwrap();
     }
 
     /// Waits until every node has applied the same index, and returns all statuses at that index.

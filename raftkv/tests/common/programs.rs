@@ -4,7 +4,6 @@
 //! `#[ignore = "needs etcd, curl: make test-all"]`. `scripts/test` installs those tools and runs the
 //! test, or reports it as skipped. The test itself always fails when a tool is missing.
 
-use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
@@ -16,18 +15,14 @@ pub const RAFTKV: &str = env!("CARGO_BIN_EXE_raftkv");
 ///
 /// Cargo builds only the binaries of the package under test, so the first call builds this one.
 pub fn cli_binary() -> &'static Path {
-    static BUILT: LazyLock<Result<PathBuf, String>> =
-        LazyLock::new(|| super::cargo::build_beside(RAFTKV, "raftkv-cli"));
-    BUILT.as_deref().unwrap_or_else(|errors| panic!("raftkv-cli does not compile:\n{errors}"))
+    static BUILT: LazyLock<anyhow::Result<PathBuf>> =
+        LazyLock::new(|| harness::programs::build_beside(RAFTKV, "raftkv-cli"));
+    BUILT.as_deref().unwrap()
 }
 
 /// Returns a program that `scripts/setup` has put into a directory of its own.
 pub fn tool(part: &str, program: &str) -> PathBuf {
-    let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
-    let cache = cache.unwrap_or_else(|| env::home_dir().unwrap().join(".cache"));
-    let path = cache.join("raftkv/tools").join(part).join(program);
-    assert!(path.exists(), "{} is missing: run `scripts/setup {part}`", path.display());
-    path
+    harness::programs::tool(part, program).unwrap()
 }
 
 /// Returns a command that runs its arguments while `folder` is a mount point. The directory keeps

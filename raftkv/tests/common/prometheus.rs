@@ -1,19 +1,20 @@
 //! A real Prometheus with the alerts in `deploy/`. `scripts/setup prometheus` downloads it.
 
 use super::{Cluster, eventually, tool};
+use harness::Process;
 use raftkv::launch::ports::free_runs_of_three;
 use serde_json::Value;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 pub const RULES: &str = "deploy/prometheus/raftkv.rules.yml";
 
 /// A Prometheus server that scrapes the cluster once a second.
 pub struct Prometheus {
-    process: Child,
+    _process: Process,
     port: u16,
 }
 
@@ -37,16 +38,10 @@ impl Prometheus {
         });
         fs::write(folder.join("raftkv.rules.yml"), rules.collect::<String>()).unwrap();
         let port = free_runs_of_three(1).unwrap()[0];
-        let process = Command::new(tool("prometheus", "usr/bin/prometheus"))
-            .current_dir(&folder)
-            .args(["--config.file=prometheus.yml", "--storage.tsdb.path=prometheus"])
-            .arg(format!("--web.listen-address=127.0.0.1:{port}"))
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(fs::File::create(folder.join("prometheus.log")).unwrap())
-            .spawn()
-            .unwrap();
-        Prometheus { process, port }
+        let mut command = Command::new(tool("prometheus", "usr/bin/prometheus"));
+        command.current_dir(&folder).args(["--config.file=prometheus.yml", "--storage.tsdb.path=prometheus"]);
+        command.arg(format!("--web.listen-address=127.0.0.1:{port}"));
+        Prometheus { _process: Process::start(command, &folder.join("prometheus.log")).unwrap(), port }
     }
 
     /// Returns all expressions of the dashboard, and every metric in the alert expressions. The
@@ -96,13 +91,6 @@ impl Prometheus {
         let mut answer: Value = serde_json::from_str(answer.split_once("\r\n\r\n")?.1).ok()?;
         assert_eq!(answer["status"], "success", "{what}: {answer}");
         Some(answer["data"].take())
-    }
-}
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

@@ -2,10 +2,11 @@
 //! admin's settings.
 
 use crate::common::{Cluster, RAFTKV, TestNode, eventually, stderr};
+use harness::Process;
 use raftkv::launch::ports::free_runs_of_three;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 
 /// The faults that strace injects. Each fault is tried at every system call of its kind.
 const FAULTS: [(&str, &str); 3] =
@@ -65,10 +66,9 @@ impl Cluster {
     }
 
     /// Starts one command. Its output goes to the file `log`.
-    pub(crate) fn spawn(&self, command: &str, log: &str) -> Background {
-        let log = fs::File::create(self.path(log)).unwrap();
-        let mut bash = self.command(&format!("exec {command}"));
-        Background(bash.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap())
+    pub(crate) fn spawn(&self, command: &str, log: &str) -> Process {
+        fs::write(self.path(log), "").unwrap();
+        Process::start(self.command(&format!("exec {command}")), &self.path(log)).unwrap()
     }
 
     /// Starts the node in `out/NAME`.
@@ -146,14 +146,4 @@ pub(crate) fn address_options() -> String {
 /// another test before the node starts, because its claim on them ends when it exits.
 pub(crate) fn join_address() -> String {
     format!("--address 127.0.0.1:{}", free_runs_of_three(1).unwrap()[0])
-}
-
-/// A background process, which is killed with SIGKILL when it is dropped.
-pub(crate) struct Background(pub(crate) Child);
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }

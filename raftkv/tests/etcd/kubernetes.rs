@@ -7,13 +7,14 @@
 
 use crate::common::{Cluster, TestNode, eventually, tool};
 use axum::body::{Body, to_bytes};
+use harness::Process;
 use hyper::client::conn::http2::SendRequest;
 use hyper::{Method, Request, StatusCode};
 use raftkv::launch::ports::free_runs_of_three;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::process::{Child, Command, Stdio};
+use std::fs;
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -24,18 +25,9 @@ const OBJECTS: usize = 5_000;
 const WRITERS: usize = 16;
 const CONFIG_MAPS: &str = "/api/v1/namespaces/load/configmaps";
 
+/// The API server's process and address, in the form that the HTTPS client takes.
 struct ApiServer {
-    process: Child,
-    /// The API server's address, in the form that the HTTPS client takes.
     place: TestNode,
-}
-
-impl Drop for ApiServer {
-    fn drop(&mut self) {
-        // This fails only if the process has already exited.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
 }
 
 impl ApiServer {
@@ -67,11 +59,10 @@ impl ApiServer {
         option("token-auth-file", &folder.join("tokens.csv"));
         option("cert-dir", &folder);
         option("disable-admission-plugins", &"ServiceAccount");
-        let log = File::create(folder.join("log")).unwrap();
-        let process = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap();
+        let child = Some(Process::start(command, &folder.join("log")).unwrap());
         let mut config = node.config.clone();
         config.node.listen_api = Some(([127, 0, 0, 1], port).into());
-        ApiServer { process, place: TestNode { name: "api".into(), folder, config, child: None, machine: None } }
+        ApiServer { place: TestNode { name: "api".into(), folder, config, child, machine: None } }
     }
 
     fn request(&self, method: Method, path: &str, body: &Value) -> Request<Body> {

@@ -1,7 +1,7 @@
 //! Tests a node whose standard error does not accept log lines, and a node that is stuck.
 
 use crate::common::https::{request, request_as_nobody};
-use crate::common::{Cluster, RAFTKV, eventually};
+use crate::common::{Cluster, RAFTKV, TestNode, eventually};
 use axum::body::Body;
 use std::io::{PipeReader, PipeWriter, Write};
 use std::process::{Command, Stdio};
@@ -10,10 +10,15 @@ fn get(path: &str) -> hyper::Request<Body> {
     hyper::Request::get(path).body(Body::empty()).unwrap()
 }
 
+fn start(node: &mut TestNode, log: Stdio) {
+    let child = Command::new(RAFTKV).args(["start", "--dir"]).arg(&node.folder).stderr(log).spawn();
+    node.child = Some(child.unwrap().into());
+}
+
 /// Checks that a node serves and shuts down, and returns the number of lines that it has dropped.
 async fn serve_with(log: Stdio) -> u64 {
     let mut cluster = Cluster::provision(1);
-    cluster.nodes[0].start_logging_to(Command::new(RAFTKV), log);
+    start(&mut cluster.nodes[0], log);
     cluster.agreed_leader().await;
     cluster.client().put(("key", "value")).await.unwrap();
     let dropped = dropped_lines(&cluster).await;
@@ -55,7 +60,7 @@ async fn a_reader_that_returns_learns_how_many_lines_the_full_queue_has_dropped(
     let (reader, writer) = full_pipe();
     let mut cluster = Cluster::provision(1);
     cluster.nodes[0].set("logging", "level", "trace");
-    cluster.nodes[0].start_logging_to(Command::new(RAFTKV), writer.into());
+    start(&mut cluster.nodes[0], writer.into());
     cluster.agreed_leader().await;
     let client = cluster.client();
     eventually("a full queue", async || {

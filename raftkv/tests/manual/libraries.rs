@@ -2,8 +2,8 @@
 //! locks of their libraries. `scripts/setup` installs the libraries outside the checkout.
 
 use super::{read, root};
-use crate::common::shell::Background;
 use crate::common::{Cluster, DEADLINE, eventually, tool};
+use harness::Process;
 use std::fs;
 use std::time::{Duration, Instant};
 
@@ -88,7 +88,7 @@ async fn assert_follows_and_holds(cluster: &Cluster, command: &str) {
     until_printed(cluster, "log level: debug").await;
     assert!(!printed(cluster).contains("holding the lock"), "two clients hold the lock:\n{}", printed(cluster));
 
-    cluster.sh(&format!("kill {}", holder.0.id()));
+    cluster.sh(&format!("kill {}", holder.id()));
     until_printed(cluster, "holding the lock").await;
 
     // A key that expires measures the time on the clock that also expires the example's lease.
@@ -100,7 +100,7 @@ async fn assert_follows_and_holds(cluster: &Cluster, command: &str) {
     cluster.sh("raftkv-cli lease list -o plain | awk '$4 == 1 { print $1 }' | xargs -n 1 raftkv-cli lease revoke");
     until_printed(cluster, "lost the lock").await;
     eventually("the example to exit", || std::future::ready((!is_running(&mut example)).then_some(()))).await;
-    assert_eq!(example.0.wait().unwrap().code(), Some(1));
+    assert_eq!(example.wait().unwrap().code(), Some(1));
 }
 
 /// Returns a script that succeeds if this many clients hold the lock or wait for it.
@@ -108,8 +108,8 @@ fn queue_has(count: usize) -> String {
     format!("test \"$(raftkv-cli ls {LOCK}/ -o plain | wc -l)\" = {count}")
 }
 
-fn is_running(example: &mut Background) -> bool {
-    example.0.try_wait().unwrap().is_none()
+fn is_running(example: &mut Process) -> bool {
+    example.status().is_none()
 }
 
 fn printed(cluster: &Cluster) -> String {

@@ -2,9 +2,9 @@
 //! data.
 
 use crate::common::load::Load;
-use crate::common::shell::Background;
 use crate::common::{Cluster, eventually};
 use client::proof::SignedVote;
+use harness::Process;
 
 const AUDIT: &str = "raftkv-cli audit --trust keys --checkpoint checkpoint";
 
@@ -24,8 +24,8 @@ impl Cluster {
     }
 }
 
-async fn exit_code(auditor: &mut Background) -> Option<i32> {
-    eventually("the auditor to end", || std::future::ready(auditor.0.try_wait().unwrap())).await.code()
+async fn exit_code(auditor: &mut Process) -> Option<i32> {
+    eventually("the auditor to end", || std::future::ready(auditor.status())).await.code()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -52,7 +52,7 @@ async fn receipts_outlive_compaction_leaders_and_members_while_an_auditor_follow
     load.finish().await;
     cluster.sh("raftkv-cli put color white --receipt white; raftkv-cli receipt keys --trust keys > newer");
     cluster.until("grep -A 9 'keys of voters 3, 4, 5 ' audit.log | grep '^checkpoint'").await;
-    assert!(auditor.0.try_wait().unwrap().is_none(), "{}", cluster.sh("cat audit.log"));
+    assert!(auditor.status().is_none(), "{}", cluster.sh("cat audit.log"));
     cluster.sh("raftkv-cli audit --trust keys --receipt green --receipt blue --receipt white");
     cluster.says(&format!("raftkv-cli receipt save color again --rev {revision}"), 1, "saved earlier");
     cluster.sh("raftkv-cli receipt save stays stays --rev $(($(raftkv-cli put stays no) - 1))");

@@ -121,7 +121,7 @@ async fn all_certificates_and_then_the_ca_are_replaced_under_load() {
         }
     }
     cluster.sh(&format!("rm busy; {}; raftkv-cli health", https(&cluster.nodes[0])));
-    assert!(dialling.0.wait().unwrap().success(), "{}", cluster.sh("tail dialling.log"));
+    assert!(dialling.wait().unwrap().success(), "{}", cluster.sh("tail dialling.log"));
     load.finish().await;
 }
 

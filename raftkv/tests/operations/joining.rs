@@ -48,7 +48,7 @@ async fn replace_first(cluster: &mut Cluster, new: &str, kill: Kill) {
     }
     cluster.until_voter(new).await;
     if kill == Kill::Never {
-        assert!(replacing.0.wait().unwrap().success(), "{}", cluster.sh("cat first.log"));
+        assert!(replacing.wait().unwrap().success(), "{}", cluster.sh("cat first.log"));
     }
     drop(replacing);
     cluster.says(&command, 0, "a voter");
@@ -221,7 +221,7 @@ async fn a_learner_is_replaced_by_a_learner() {
     let mut replacing = cluster.spawn(&command, "replace.log");
     cluster.until("grep 'raftkv start' replace.log").await;
     cluster.adopt("n3");
-    assert!(replacing.0.wait().unwrap().success());
+    assert!(replacing.wait().unwrap().success());
     let members = cluster.client().member_list().await.unwrap();
     assert_eq!(
         members.iter().map(|it| (&*it.name, &*it.kind)).collect::<Vec<_>>(),

@@ -1,8 +1,8 @@
 //! Tests `backup` to a real S3-compatible server: SeaweedFS on loopback.
 
 use super::backups::{age_key, fill};
-use crate::common::shell::Background;
 use crate::common::{Cluster, tool};
+use harness::Process;
 use raftkv::launch::ports::free_runs_of_three;
 
 const USERS: &str = r#"{"identities": [
@@ -10,7 +10,7 @@ const USERS: &str = r#"{"identities": [
 ]}"#;
 
 /// Starts the server with the bucket `backups`. Returns its process, and the ports of S3 and of the filer.
-pub(crate) async fn start_server(cluster: &Cluster) -> (Background, Vec<u16>) {
+pub(crate) async fn start_server(cluster: &Cluster) -> (Process, Vec<u16>) {
     let weed = tool("s3", "bin/weed");
     std::fs::write(cluster.path("users.json"), USERS).unwrap();
     let ports = free_runs_of_three(4).unwrap();

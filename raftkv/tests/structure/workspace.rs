@@ -68,6 +68,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "raftkv-benches",
         &[
+            "raftkv-harness",
             "raftkv-load",
             "raftkv",
             "raftkv-client",
@@ -95,6 +96,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "raftkv-transport",
         ],
     ),
+    ("raftkv-harness", &["raftkv"]),
     ("raftkv-instructions", &[]),
     (
         "raftkv-sim",

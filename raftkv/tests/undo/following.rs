@@ -187,10 +187,10 @@ async fn a_destroyed_cluster_comes_back_from_a_bucket_as_it_was_at_any_time() {
     until_backed_up(&cluster).await;
     times_ms.push(now_ms());
     cluster.nodes[leader].start();
-    cluster.sh(&format!("kill -STOP {}", server.0.id()));
+    cluster.sh(&format!("kill -STOP {}", server.id()));
     cluster.until("grep retrying follow.log").await;
     times_ms.push(now_ms());
-    cluster.sh(&format!("kill -CONT {}", server.0.id()));
+    cluster.sh(&format!("kill -CONT {}", server.id()));
     cluster.until("test $(grep -c '^s3://' follow.log) -ge 2").await;
     until_backed_up(&cluster).await;
     times_ms.push(now_ms());

@@ -3,8 +3,8 @@
 use crate::members::Members;
 use crate::scenarios::milliseconds;
 use crate::statistics::median;
-use crate::testbed::{CLIENT, Fault};
 use anyhow::{Context, ensure};
+use harness::testbed::{CLIENT, Injection};
 use serde_json::json;
 use std::time::{Duration, Instant};
 use tokio::process::Command;
@@ -18,7 +18,7 @@ pub(crate) async fn put(members: &impl Members, mut client: Command) -> anyhow::
     let leader = members.addresses()[members.leader().await?];
     client.args(["--endpoints", &leader.to_string(), "put", "key", "value"]);
     let link = json!({"link": {"from": [CLIENT], "both_ways": true, "delay_ns": DELAY.as_nanos()}});
-    let fault = Fault::start("--scenarios distance", &link)?;
+    let mut fault = Injection::start("--scenarios distance", &link)?;
     let mut times = Vec::new();
     for _ in 0..RUNS {
         let began = Instant::now();

@@ -9,10 +9,10 @@ mod tls;
 
 use crate::members::Members;
 use crate::site::Site;
-use crate::supervised::{Supervised, stop_all};
 use crate::target::Cluster;
 use anyhow::Context;
 pub(crate) use connection::EtcdConnection;
+use harness::Process;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -33,7 +33,7 @@ pub(crate) struct EtcdSettings {
 
 /// Three running members.
 pub(crate) struct Etcd {
-    processes: Vec<Supervised>,
+    processes: Vec<Process>,
     addresses: Vec<SocketAddr>,
     tls: Option<TlsFiles>,
 }
@@ -56,46 +56,21 @@ impl Etcd {
         let tls = if settings.tls { Some(TlsFiles::create(folder, &addresses)?) } else { None };
         let mut etcd = Etcd { processes: Vec::new(), addresses, tls };
         for number in 0..etcd.addresses.len() {
-            let name = member_name(number);
             let mut command = site.command(number, &settings.program)?;
-            command.args(etcd.arguments(number, &folder.join(&name)));
+            command.args([&format!("--quota-backend-bytes={QUOTA_BYTES}"), "--logger=zap", "--log-level=warn"]);
             command.args(settings.request_bytes_max.map(|bytes| format!("--max-request-bytes={bytes}")));
-            let log = folder.join(format!("{name}.log"));
-            etcd.processes.push(Supervised::start(&format!("etcd {name}"), command, log)?);
+            if let Some(files) = &etcd.tls {
+                for prefix in ["", "peer-"] {
+                    command.arg(format!("--{prefix}trusted-ca-file={}", files.authority.display()));
+                    command.arg(format!("--{prefix}cert-file={}", files.certificate.display()));
+                    command.arg(format!("--{prefix}key-file={}", files.key.display()));
+                    command.arg(format!("--{prefix}client-cert-auth"));
+                }
+            }
+            etcd.processes.push(harness::etcd::start(command, folder, &etcd.addresses, number)?);
         }
         etcd.wait_for_leader().await?;
         Ok(etcd)
-    }
-
-    fn arguments(&self, number: usize, data: &Path) -> Vec<String> {
-        let scheme = if self.tls.is_some() { "https" } else { "http" };
-        let client = format!("{scheme}://{}", self.addresses[number]);
-        let peer =
-            |number: usize| format!("{scheme}://{}:{}", self.addresses[number].ip(), self.addresses[number].port() + 1);
-        let members: Vec<String> =
-            (0..self.addresses.len()).map(|number| format!("{}={}", member_name(number), peer(number))).collect();
-        let mut arguments = vec![
-            format!("--name={}", member_name(number)),
-            format!("--data-dir={}", data.display()),
-            format!("--listen-client-urls={client}"),
-            format!("--advertise-client-urls={client}"),
-            format!("--listen-peer-urls={}", peer(number)),
-            format!("--initial-advertise-peer-urls={}", peer(number)),
-            format!("--initial-cluster={}", members.join(",")),
-            "--initial-cluster-state=new".to_owned(),
-            format!("--quota-backend-bytes={QUOTA_BYTES}"),
-            "--logger=zap".to_owned(),
-            "--log-level=warn".to_owned(),
-        ];
-        if let Some(files) = &self.tls {
-            for prefix in ["", "peer-"] {
-                arguments.push(format!("--{prefix}trusted-ca-file={}", files.authority.display()));
-                arguments.push(format!("--{prefix}cert-file={}", files.certificate.display()));
-                arguments.push(format!("--{prefix}key-file={}", files.key.display()));
-                arguments.push(format!("--{prefix}client-cert-auth"));
-            }
-        }
-        arguments
     }
 }
 
@@ -108,13 +83,9 @@ impl Members for Etcd {
         self.tls.clone()
     }
 
-    fn processes(&mut self) -> &mut [Supervised] {
+    fn processes(&mut self) -> &mut [Process] {
         &mut self.processes
     }
-}
-
-fn member_name(number: usize) -> String {
-    format!("e{}", number + 1)
 }
 
 impl Cluster for Etcd {
@@ -124,19 +95,15 @@ impl Cluster for Etcd {
         self
     }
 
+    fn members_mut(&mut self) -> &mut impl Members {
+        self
+    }
+
     async fn dial(&self, address: SocketAddr) -> anyhow::Result<EtcdConnection> {
         EtcdConnection::open(address, self.tls.as_ref()).await
     }
 
     fn process_ids(&self) -> Vec<u32> {
-        self.processes.iter().map(Supervised::id).collect()
-    }
-
-    fn check_running(&mut self) -> anyhow::Result<()> {
-        self.processes.iter_mut().try_for_each(Supervised::check_running)
-    }
-
-    async fn stop(self) -> anyhow::Result<()> {
-        stop_all(self.processes).await
+        self.processes.iter().map(Process::id).collect()
     }
 }

@@ -7,8 +7,8 @@ use crate::etcd::TlsFiles;
 use crate::members::Members;
 use crate::memory::status_number;
 use crate::say;
-use crate::supervised::Supervised;
 use anyhow::{Context, ensure};
+use harness::Process;
 use serde::Deserialize;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -54,7 +54,7 @@ impl Load {
     pub(crate) async fn run(&self, members: &mut impl Members) -> anyhow::Result<Vec<Phase>> {
         let mut load = self.command(members)?.spawn().with_context(|| format!("cannot start {PROGRAM}"))?;
         let mut lines = BufReader::new(load.stdout.take().expect("it is piped")).lines();
-        let nodes: Vec<u32> = members.processes().iter().map(Supervised::id).collect();
+        let nodes: Vec<u32> = members.processes().iter().map(Process::id).collect();
         let mut measured = Vec::new();
         for (name, _) in &self.phases {
             let failed = || format!("{PROGRAM} failed in the phase {name}; its error is above");

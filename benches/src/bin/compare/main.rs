@@ -66,13 +66,7 @@ use workload::Workload;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let mut arguments = std::env::args_os().skip(1);
-    let outcome = if arguments.next().is_some_and(|first| first == supervised::FLAG) {
-        Err(supervised::become_program(arguments))
-    } else {
-        start(&Arguments::parse())
-    };
-    match outcome {
+    match start(&Arguments::parse()) {
         Ok(code) => code,
         Err(error) => {
             say(&format!("compare: {error:#}\n"));
@@ -84,7 +78,7 @@ fn main() -> ExitCode {
 fn start(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     arguments.check()?;
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().context("cannot start a runtime")?;
-    if arguments.needs_testbed() && !testbed::is_inside() {
+    if arguments.needs_testbed() && !harness::testbed::is_inside() {
         return runtime.block_on(testbed::run_again(arguments.conditions.sync_delay_us.is_some()));
     }
     let kills = Cell::new(0);
@@ -153,7 +147,7 @@ async fn run(arguments: &Arguments, kills: &Cell<u64>) -> anyhow::Result<Results
         .tempdir_in(&parent)
         .with_context(|| format!("cannot create a directory in {}; choose another with --dir", parent.display()))?;
     let conditions = arguments.conditions;
-    let site = Site { nodes: NODES, conditions, is_on_testbed: conditions.need_machines(), kills };
+    let site = Site { nodes: NODES, conditions, is_on_testbed: conditions.need_machines(), environment: &[], kills };
     let settings = Settings {
         rounds: arguments.rounds,
         warm_up_seconds: arguments.warmup,

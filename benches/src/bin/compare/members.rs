@@ -1,8 +1,9 @@
 //! Access to the individual nodes of either store, through etcd's API.
 
 use crate::etcd::{EtcdConnection, TlsFiles};
-use crate::supervised::Supervised;
 use anyhow::{Context, ensure};
+use harness::Process;
+use rustix::process::Signal;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -18,7 +19,19 @@ pub(crate) trait Members {
     /// Returns a client's files if the nodes use TLS.
     fn tls(&self) -> Option<TlsFiles>;
 
-    fn processes(&mut self) -> &mut [Supervised];
+    fn processes(&mut self) -> &mut [Process];
+
+    /// Fails if a node has exited unexpectedly.
+    fn check_running(&mut self) -> anyhow::Result<()> {
+        self.processes().iter_mut().try_for_each(Process::check_running)
+    }
+
+    /// Shuts down all nodes gracefully, and waits for them.
+    fn stop(&mut self) -> anyhow::Result<()> {
+        self.check_running()?;
+        self.processes().iter().try_for_each(|process| process.signal(Signal::TERM))?;
+        self.processes().iter_mut().try_for_each(|process| process.wait().map(drop))
+    }
 
     async fn open(&self, node: usize) -> anyhow::Result<EtcdConnection> {
         EtcdConnection::open(self.addresses()[node], self.tls().as_ref()).await
@@ -55,10 +68,10 @@ pub(crate) trait Members {
     async fn wait_for_leader(&mut self) -> anyhow::Result<()> {
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
-            self.processes().iter_mut().try_for_each(Supervised::check_running)?;
+            self.check_running()?;
             let Err(error) = self.leader().await else { return Ok(()) };
             if Instant::now() > deadline {
-                let logs: String = self.processes().iter().map(Supervised::log_tail).collect();
+                let logs: String = self.processes().iter().map(Process::log_tail).collect();
                 return Err(error.context(format!("there is no leader after {} s\n{logs}", START_TIMEOUT.as_secs())));
             }
             tokio::time::sleep(POLL_INTERVAL).await;

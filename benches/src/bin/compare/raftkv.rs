@@ -8,14 +8,14 @@
 use crate::etcd::TlsFiles;
 use crate::members::Members;
 use crate::site::Site;
-use crate::supervised::{Supervised, stop_all};
 use crate::target::{Cluster, Target};
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use client::{Client, CredentialPaths, Credentials};
+use harness::Process;
 use std::fs;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::{Path, PathBuf, absolute};
 use std::process::Command;
 use std::time::Duration;
 
@@ -24,9 +24,10 @@ const OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Three running nodes.
 pub(crate) struct Raftkv {
-    processes: Vec<Supervised>,
+    processes: Vec<Process>,
     addresses: Vec<SocketAddr>,
-    admin: PathBuf,
+    program: PathBuf,
+    folder: PathBuf,
 }
 
 /// Finds the binary `raftkv` in `folder`, or beside this binary if no folder is given.
@@ -49,28 +50,27 @@ impl Raftkv {
     /// Creates a cluster in `folder`, starts it, and waits until all nodes know a leader.
     pub(crate) async fn start(site: Site<'_>, folder: &Path, program: &Path) -> anyhow::Result<Raftkv> {
         fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
-        let out = folder.join("cluster");
         let addresses = site.choose_addresses()?;
-        let nodes =
-            addresses.iter().enumerate().map(|(number, address)| format!("--node={}={address}", node_name(number)));
-        let init = Command::new(program).args(["init", "--dir"]).arg(&out).args(nodes).output();
-        let init = init.with_context(|| format!("cannot run {}", program.display()))?;
-        ensure!(init.status.success(), "raftkv init failed: {}", String::from_utf8_lossy(&init.stderr));
-        let mut raftkv = Raftkv { processes: Vec::new(), addresses, admin: out.join("admin") };
-        for number in 0..raftkv.addresses.len() {
-            let name = node_name(number);
-            let mut command = site.command(number, program)?;
-            command.args(["start", "--dir"]).arg(out.join(&name));
-            let log = folder.join(format!("{name}.log"));
-            raftkv.processes.push(Supervised::start(&format!("raftkv {name}"), command, log)?);
-        }
-        raftkv.wait_for_leader().await?;
+        harness::node::init(program, &folder.join("cluster"), &addresses, &[])?;
+        let mut raftkv =
+            Raftkv { processes: Vec::new(), addresses, program: absolute(program)?, folder: absolute(folder)? };
+        raftkv.start_nodes(site).await?;
         Ok(raftkv)
+    }
+
+    /// Starts the nodes in the subdirectory `cluster`, in place of any earlier processes.
+    pub(crate) async fn start_nodes(&mut self, site: Site<'_>) -> anyhow::Result<()> {
+        self.processes.clear();
+        for node in 0..self.addresses.len() {
+            let folder = self.folder.join(format!("cluster/n{}", node + 1));
+            self.processes.push(harness::node::start(site.command(node, &self.program)?, &folder)?);
+        }
+        self.wait_for_leader().await
     }
 
     /// The admin's files.
     pub(crate) fn tls_files(&self) -> TlsFiles {
-        let file = |name: &str| self.admin.join(name);
+        let file = |name: &str| self.folder.join("cluster/admin").join(name);
         TlsFiles { authority: file("ca.crt"), certificate: file("client.crt"), key: file("client.key") }
     }
 }
@@ -84,19 +84,19 @@ impl Members for Raftkv {
         Some(self.tls_files())
     }
 
-    fn processes(&mut self) -> &mut [Supervised] {
+    fn processes(&mut self) -> &mut [Process] {
         &mut self.processes
     }
-}
-
-fn node_name(number: usize) -> String {
-    format!("n{}", number + 1)
 }
 
 impl Cluster for Raftkv {
     type Target = RaftkvConnection;
 
     fn members(&self) -> &impl Members {
+        self
+    }
+
+    fn members_mut(&mut self) -> &mut impl Members {
         self
     }
 
@@ -115,15 +115,7 @@ impl Cluster for Raftkv {
     }
 
     fn process_ids(&self) -> Vec<u32> {
-        self.processes.iter().map(Supervised::id).collect()
-    }
-
-    fn check_running(&mut self) -> anyhow::Result<()> {
-        self.processes.iter_mut().try_for_each(Supervised::check_running)
-    }
-
-    async fn stop(self) -> anyhow::Result<()> {
-        stop_all(self.processes).await
+        self.processes.iter().map(Process::id).collect()
     }
 }
 

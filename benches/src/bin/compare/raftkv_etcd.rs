@@ -16,19 +16,15 @@ impl Cluster for RaftkvEtcd {
         &self.0
     }
 
+    fn members_mut(&mut self) -> &mut impl Members {
+        &mut self.0
+    }
+
     async fn dial(&self, address: SocketAddr) -> anyhow::Result<EtcdConnection> {
         EtcdConnection::open(address, Some(&self.0.tls_files())).await
     }
 
     fn process_ids(&self) -> Vec<u32> {
         self.0.process_ids()
-    }
-
-    fn check_running(&mut self) -> anyhow::Result<()> {
-        self.0.check_running()
-    }
-
-    async fn stop(self) -> anyhow::Result<()> {
-        self.0.stop().await
     }
 }

@@ -23,20 +23,16 @@ impl Cluster for RaftkvHttp {
         &self.0
     }
 
+    fn members_mut(&mut self) -> &mut impl Members {
+        &mut self.0
+    }
+
     async fn dial(&self, address: SocketAddr) -> anyhow::Result<HttpConnection> {
         HttpConnection::open(address, &self.0.tls_files()).await
     }
 
     fn process_ids(&self) -> Vec<u32> {
         self.0.process_ids()
-    }
-
-    fn check_running(&mut self) -> anyhow::Result<()> {
-        self.0.check_running()
-    }
-
-    async fn stop(self) -> anyhow::Result<()> {
-        self.0.stop().await
     }
 }
 
@@ -48,7 +44,7 @@ pub(crate) struct HttpConnection {
 }
 
 impl HttpConnection {
-    async fn open(address: SocketAddr, tls: &TlsFiles) -> anyhow::Result<HttpConnection> {
+    pub(crate) async fn open(address: SocketAddr, tls: &TlsFiles) -> anyhow::Result<HttpConnection> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let stream = tls.secure(stream).await?;

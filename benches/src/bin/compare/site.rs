@@ -5,11 +5,12 @@
 //! let a client that follows a redirect reach the leader for free, which [`Site::beside`] prevents.
 
 use crate::conditions::Conditions;
-use crate::supervised;
-use crate::testbed::{self, CLIENT, Fault};
+use crate::supervised::supervised;
+use anyhow::Context;
+use harness::testbed::{CLIENT, Injection, Machine};
 use serde_json::json;
 use std::cell::Cell;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
 
@@ -22,6 +23,8 @@ pub(crate) struct Site<'a> {
     pub(crate) nodes: u8,
     pub(crate) conditions: Conditions,
     pub(crate) is_on_testbed: bool,
+    /// Additional variables for each node.
+    pub(crate) environment: &'a [(&'a str, &'a str)],
     /// The number of nodes that the kernel has killed at their memory limit, in all clusters.
     pub(crate) kills: &'a Cell<u64>,
 }
@@ -34,18 +37,20 @@ impl Site<'_> {
 
     /// Chooses a client address for each node. The next two ports are free as well.
     pub(crate) fn choose_addresses(self) -> anyhow::Result<Vec<SocketAddr>> {
-        let host = |machine| if self.is_on_testbed { testbed::address(machine) } else { Ipv4Addr::LOCALHOST };
-        let ports = raftkv::launch::ports::free_runs_of_three(self.nodes.into())?;
-        Ok((1..=self.nodes).map(host).zip(ports).map(SocketAddr::from).collect())
+        let mut addresses = harness::node::free_addresses(self.nodes.into())?;
+        for (address, machine) in addresses.iter_mut().zip(1..).filter(|_| self.is_on_testbed) {
+            address.set_ip(Machine(machine).address().into());
+        }
+        Ok(addresses)
     }
 
     /// Returns the command that runs `program` as the node with this index.
     pub(crate) fn command(self, node: usize, program: &Path) -> anyhow::Result<Command> {
-        if self.is_on_testbed {
-            testbed::command((node + 1).try_into()?, program)
-        } else {
-            supervised::command(program)
-        }
+        let machine = Machine((node + 1).try_into()?);
+        let mut command =
+            supervised(&if self.is_on_testbed { machine.command(program) } else { Command::new(program) });
+        command.envs(self.environment.iter().copied());
+        Ok(command)
     }
 
     /// Applies the conditions during `work`, which starts and measures one cluster. Fails unless each
@@ -56,16 +61,17 @@ impl Site<'_> {
         for machine in machines {
             if let Some(us) = self.conditions.sync_delay_us {
                 let fault = json!({"machine": machine, "disk": {"call": "sync", "delay_ns": us * 1000}});
-                faults.push(Fault::start("--sync-delay", &fault)?);
+                faults.push(Injection::start("--sync-delay", &fault)?);
             }
             if let Some(mib) = self.conditions.raftkv_memory_mib {
-                faults.push(Fault::start("--raftkv-memory-mib", &json!({"machine": machine, "memory_mib": mib}))?);
+                faults.push(Injection::start("--raftkv-memory-mib", &json!({"machine": machine, "memory_mib": mib}))?);
             }
         }
         let outcome = work().await;
-        self.kills.set(self.kills.get() + faults.iter_mut().map(Fault::kills).sum::<anyhow::Result<u64>>()?);
+        self.kills.set(self.kills.get() + faults.iter_mut().map(Injection::kills).sum::<anyhow::Result<u64>>()?);
         let outcome = outcome?;
-        faults.into_iter().try_for_each(Fault::end)?;
+        let ended = faults.iter_mut().try_for_each(Injection::end);
+        ended.context("the results would be misleading, so choose a larger value or a longer run")?;
         Ok(outcome)
     }
 
@@ -76,22 +82,22 @@ impl Site<'_> {
         work: impl AsyncFnOnce() -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let others: Vec<u8> = (1..=self.nodes).filter(|machine| usize::from(*machine) != node + 1).collect();
-        let faults = self.start_link_faults(&[CLIENT], &others)?;
+        let mut faults = self.start_link_faults(&[CLIENT.0], &others)?;
         let outcome = work().await?;
         // A client that stays with its node does not use these links.
-        faults.into_iter().try_for_each(Fault::end_unchecked)?;
+        faults.iter_mut().try_for_each(Injection::end_unchecked)?;
         Ok(outcome)
     }
 
     /// Each option has its own fault, so that the effect of one option cannot pass for that of another.
-    fn start_link_faults(self, from: &[u8], to: &[u8]) -> anyhow::Result<Vec<Fault>> {
+    fn start_link_faults(self, from: &[u8], to: &[u8]) -> anyhow::Result<Vec<Injection>> {
         let options = [
             ("--bandwidth", "bits_per_second", self.conditions.bits_per_second.map(|bits| json!(bits))),
             ("--loss", "loss", self.conditions.loss_percent.map(|percent| json!(percent / 100.0))),
             ("--rtt", "delay_ns", self.conditions.rtt_us.map(|us| json!(us * 1000 / 2))),
         ];
         let faults = options.into_iter().filter_map(|(option, field, value)| {
-            Some(Fault::start(option, &json!({"link": {"from": from, "to": to, "both_ways": true, field: value?}})))
+            Some(Injection::start(option, &json!({"link": {"from": from, "to": to, "both_ways": true, field: value?}})))
         });
         faults.collect()
     }

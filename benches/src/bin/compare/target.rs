@@ -71,6 +71,8 @@ pub(crate) trait Cluster {
 
     fn members(&self) -> &impl Members;
 
+    fn members_mut(&mut self) -> &mut impl Members;
+
     /// Opens one connection.
     async fn dial(&self, address: SocketAddr) -> anyhow::Result<Self::Target>;
 
@@ -91,12 +93,6 @@ pub(crate) trait Cluster {
 
     /// Returns the process ID of each node.
     fn process_ids(&self) -> Vec<u32>;
-
-    /// Fails if a node has exited unexpectedly.
-    fn check_running(&mut self) -> anyhow::Result<()>;
-
-    /// Stops all nodes and waits for them.
-    async fn stop(self) -> anyhow::Result<()>;
 }
 
 /// Returns the version number that a program prints with `--version`.

@@ -74,9 +74,9 @@ impl Turn<'_> {
     ) -> anyhow::Result<()> {
         say(&format!("round {} of {}: {}\n", self.round, self.arguments.rounds, self.store.name()));
         let measured = memory::measure(&cluster, self.endpoints()).await;
-        cluster.check_running()?;
+        cluster.members_mut().check_running()?;
         results.memory.push((self.store, measured?));
-        cluster.stop().await
+        cluster.members_mut().stop()
     }
 
     async fn measure<C: Cluster>(&self, mut cluster: C, cells: &mut Vec<Cell>) -> anyhow::Result<()> {
@@ -95,7 +95,7 @@ impl Turn<'_> {
                 for &beside in self.arguments.conditions.positions() {
                     let name = format!("{operation} with {clients} clients{}", Beside::suffix(beside));
                     let outcome = self.measure_cell(&cluster, (operation, clients, beside)).await;
-                    cluster.check_running()?;
+                    cluster.members_mut().check_running()?;
                     let cell = outcome.with_context(|| name.clone())?;
                     let p99_ms = cell.p99_us as f64 / 1e3;
                     say(&format!("  {name}: {:.0}/s, p99 {p99_ms:.2} ms\n", cell.operations_per_second));
@@ -103,7 +103,7 @@ impl Turn<'_> {
                 }
             }
         }
-        cluster.stop().await
+        cluster.members_mut().stop()
     }
 
     async fn measure_cell<C: Cluster>(&self, cluster: &C, row: Row) -> anyhow::Result<Cell> {

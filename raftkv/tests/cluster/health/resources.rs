@@ -126,8 +126,7 @@ async fn a_node_starts_deletes_and_compacts_after_it_has_reached_a_hidden_quota(
     let data = start_with_quota(&mut cluster).await;
     // The node either finds the quota with its ballast, or stops because one of its writes fails.
     overwrite(&cluster.client(), 5000).await.unwrap_err();
-    let mut process = cluster.nodes[0].child.take().unwrap();
-    process.kill().and_then(|()| process.wait()).unwrap();
+    cluster.nodes[0].child = None;
     let checked = cluster.sh("raftkv check --dir out/n1 2>&1 | grep -oE 'of [0-9]+ MiB free' | tr -dc 0-9");
     assert!(checked.parse::<u32>().unwrap() <= VOLUME_MIB, "{checked}");
 

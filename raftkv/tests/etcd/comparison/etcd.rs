@@ -1,17 +1,17 @@
 //! A store with etcd's API, used over gRPC: a real etcd with one member, or raftkv.
 
+use super::DEADLINE;
 use super::answer::{Answer, Coming, Done, Event, Found, Kind, Pair};
 use super::operation::{Compare, Delete, Operation, Put, Range, Read, Relation, Step, Target, Transaction, Watch};
-use super::{DEADLINE, Ended};
 use crate::common::https;
 use crate::common::{Cluster, TestNode, tool};
 use bytes::Bytes;
 use etcd_api::etcdserverpb as wire;
 use etcd_api::mvccpb;
 use etcd_api::mvccpb::event::EventType;
-use std::net::TcpListener;
+use harness::Process;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 use tokio_stream::StreamExt;
@@ -23,7 +23,7 @@ use wire::watch_request::RequestUnion;
 
 pub struct Etcd {
     /// `None` if another part of the test started the process.
-    _process: Option<Ended>,
+    _process: Option<Process>,
     pub channel: Channel,
     /// The endpoint, for use by other clients.
     pub endpoint: String,
@@ -33,36 +33,13 @@ pub struct Etcd {
 
 impl Etcd {
     pub async fn start(folder: &Path) -> Etcd {
-        let free = || TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).unwrap().port();
-        let (client, peer) = (free(), free());
-        let (client, peer) = (format!("http://127.0.0.1:{client}"), format!("http://127.0.0.1:{peer}"));
-        let log = std::fs::File::create(folder.join("etcd.log")).unwrap();
-        let child = Command::new(tool("etcd", "etcd"))
-            .arg("--name=e1")
-            .arg(format!("--data-dir={}", folder.join("etcd").display()))
-            .arg(format!("--listen-client-urls={client}"))
-            .arg(format!("--advertise-client-urls={client}"))
-            .arg(format!("--listen-peer-urls={peer}"))
-            .arg(format!("--initial-advertise-peer-urls={peer}"))
-            .arg(format!("--initial-cluster=e1={peer}"))
-            .args(["--logger=zap", "--log-level=warn"])
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn()
-            .unwrap();
-        let process = Ended(child);
-        let deadline = Instant::now() + DEADLINE;
-        let endpoint = Endpoint::from_shared(client.clone()).unwrap();
-        loop {
-            if let Ok(channel) = endpoint.connect().await {
-                let etcd = Etcd { _process: Some(process), channel, endpoint: client, refusal: Mutex::default() };
-                etcd.wait_for_leader(deadline).await;
-                return etcd;
-            }
-            assert!(Instant::now() < deadline, "etcd does not answer");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        let members = harness::node::free_addresses(1).unwrap();
+        let process = harness::etcd::start(Command::new(tool("etcd", "etcd")), folder, &members, 0).unwrap();
+        let endpoint = format!("http://{}", members[0]);
+        let channel = Endpoint::from_shared(endpoint.clone()).unwrap().connect_lazy();
+        let etcd = Etcd { _process: Some(process), channel, endpoint, refusal: Mutex::default() };
+        etcd.wait_for_leader(Instant::now() + DEADLINE).await;
+        etcd
     }
 
     /// Connects to the etcd API of a raftkv node.

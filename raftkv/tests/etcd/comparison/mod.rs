@@ -52,22 +52,10 @@ use etcd::Etcd;
 use operation::{Generator, Operation, Read, Step, Transaction, Watch};
 use raftkv::Raftkv;
 use std::collections::{BTreeMap, BTreeSet};
-use std::process::Child;
 use std::time::Duration;
 use watching::OpenWatch;
 
 const DEADLINE: Duration = Duration::from_secs(60);
-
-/// A process that is killed when this value is dropped.
-pub struct Ended(Child);
-
-impl Drop for Ended {
-    fn drop(&mut self) {
-        // This fails only if the process has already exited.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 fn from_environment(name: &str, otherwise: u64) -> u64 {
     let Ok(text) = std::env::var(name) else { return otherwise };

@@ -2,13 +2,14 @@
 
 use super::{assert_says, text};
 use crate::common::{Cluster, eventually, tool};
+use harness::Process;
 use std::fs::{self, File};
-use std::process::{Child, Command, Output};
+use std::process::{Command, Output};
 use tempfile::TempDir;
 
 /// An etcd with access control whose certificate has only a host name, and the node that replaces it.
 struct TakeOver {
-    etcd: Child,
+    etcd: Process,
     folder: TempDir,
     endpoint: String,
     cluster: Cluster,
@@ -34,20 +35,11 @@ impl TakeOver {
         assert!(created.status.success(), "{}", text(&created));
         let port = raftkv::launch::ports::free_runs_of_three(1).unwrap()[0];
         let endpoint = format!("https://localhost:{port}");
-        let etcd = Command::new(tool("etcd", "etcd"))
-            .arg(format!("--listen-client-urls=https://127.0.0.1:{port}"))
-            .args(["--advertise-client-urls", &endpoint, &format!("--listen-peer-urls=http://127.0.0.1:{}", port + 1)])
-            .args([
-                "--cert-file=server.crt",
-                "--key-file=server.key",
-                "--trusted-ca-file=trusted.crt",
-                "--bcrypt-cost=4",
-            ])
-            .args(etcd_options)
-            .current_dir(&folder)
-            .stderr(File::create(folder.path().join("log")).unwrap())
-            .spawn()
-            .unwrap();
+        let mut command = Command::new(tool("etcd", "etcd"));
+        command.args(["--cert-file=server.crt", "--key-file=server.key", "--trusted-ca-file=trusted.crt"]);
+        command.args([&format!("--advertise-client-urls={endpoint}"), "--bcrypt-cost=4"]);
+        command.args(etcd_options).current_dir(&folder);
+        let etcd = harness::etcd::start(command, folder.path(), &[([127, 0, 0, 1], port).into()], 0).unwrap();
         let node = &mut cluster.nodes[0];
         for (key, file) in [("api_cert", "server.crt"), ("api_key", "server.key"), ("api_client_ca", "trusted.crt")] {
             node.set("tls", key, folder.path().join(file).to_str().unwrap());
@@ -95,13 +87,6 @@ impl TakeOver {
             .args(options.split_whitespace())
             .output()
             .unwrap()
-    }
-}
-
-impl Drop for TakeOver {
-    fn drop(&mut self) {
-        let _ = self.etcd.kill();
-        let _ = self.etcd.wait();
     }
 }
 

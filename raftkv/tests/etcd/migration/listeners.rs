@@ -7,10 +7,11 @@ use crate::common::https::grpc;
 use crate::common::{Cluster, TestNode, eventually, tool};
 use etcd_api::etcdserverpb::MemberListRequest;
 use etcd_api::etcdserverpb::cluster_client::ClusterClient;
-use std::fs::{self, File};
+use harness::Process;
+use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::{Child, Command, Output};
+use std::process::{Command, Output};
 
 fn free_port() -> u16 {
     raftkv::launch::ports::free_runs_of_three(1).unwrap()[0]
@@ -95,7 +96,7 @@ async fn an_address_that_cannot_be_served_fails_before_the_fence_or_afterwards_a
 /// An etcd that is configured by variables alone. It serves local programs without TLS, requires a certificate at
 /// its other address, and has revoked one certificate.
 struct TwoListeners {
-    etcd: Child,
+    etcd: Process,
     cluster: Cluster,
     secure: String,
     plain: String,
@@ -118,17 +119,15 @@ impl TwoListeners {
              openssl crl -in list.pem -outform DER -out list.der",
         );
         let (secure, plain) = (format!("https://localhost:{port}"), format!("http://127.0.0.1:{}", port + 1));
-        let etcd = Command::new(tool("etcd", "etcd"))
+        let mut command = Command::new(tool("etcd", "etcd"));
+        command
             .env("ETCD_LISTEN_CLIENT_URLS", format!("https://127.0.0.1:{port},{plain}"))
             .env("ETCD_ADVERTISE_CLIENT_URLS", &secure)
-            .env("ETCD_LISTEN_PEER_URLS", format!("http://127.0.0.1:{}", port + 2))
             .envs([("ETCD_CERT_FILE", "server.crt"), ("ETCD_KEY_FILE", "server.key")])
             .envs([("ETCD_TRUSTED_CA_FILE", "ca.crt"), ("ETCD_CLIENT_CERT_AUTH", "true")])
             .env("ETCD_CLIENT_CRL_FILE", "list.der")
-            .current_dir(cluster.path(""))
-            .stderr(File::create(cluster.path("etcd.log")).unwrap())
-            .spawn()
-            .unwrap();
+            .current_dir(cluster.path(""));
+        let etcd = harness::etcd::start(command, cluster.folder.path(), &[([127, 0, 0, 1], port).into()], 0).unwrap();
         for (key, file) in [("api_cert", "server.crt"), ("api_key", "server.key"), ("api_client_ca", "ca.crt")] {
             let path = cluster.path(file);
             cluster.nodes[0].set("tls", key, path.to_str().unwrap());
@@ -164,13 +163,6 @@ impl TwoListeners {
         let path = self.cluster.path(name);
         self.cluster.nodes[0].set("tls", "crl", path.to_str().unwrap());
         restart(&mut self.cluster).await;
-    }
-}
-
-impl Drop for TwoListeners {
-    fn drop(&mut self) {
-        let _ = self.etcd.kill();
-        let _ = self.etcd.wait();
     }
 }
 

@@ -5,9 +5,9 @@ use crate::common::{Cluster, eventually, tool};
 use bytes::Bytes;
 use etcd_api::etcdserverpb::kv_client::KvClient;
 use etcd_api::etcdserverpb::{CompactionRequest, PutRequest};
-use std::fs::File;
+use harness::Process;
 use std::path::PathBuf;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tempfile::TempDir;
@@ -23,7 +23,7 @@ const FENCE_REQUEST: &[u8] = b"\x08\x01\x10\xf6\xd6\xd1\xb3";
 const HEADERS_FRAME: u8 = 1;
 
 pub(super) struct PlainEtcd {
-    process: Child,
+    process: Process,
     folder: TempDir,
     pub(super) version: &'static str,
     pub(super) endpoint: String,
@@ -32,17 +32,11 @@ pub(super) struct PlainEtcd {
 impl PlainEtcd {
     pub(super) async fn start(version: &'static str) -> PlainEtcd {
         let folder = tempfile::tempdir().unwrap();
-        let port = raftkv::launch::ports::free_runs_of_three(1).unwrap()[0];
-        let endpoint = format!("http://127.0.0.1:{port}");
-        let peer = format!("http://127.0.0.1:{}", port + 1);
-        let process = Command::new(tool(version, "etcd"))
-            .args(["--listen-client-urls", &endpoint, "--advertise-client-urls", &endpoint, "--bcrypt-cost=4"])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-            .args([&format!("--initial-cluster=default={peer}"), "--unsafe-no-fsync"])
-            .current_dir(&folder)
-            .stderr(File::create(folder.path().join("log")).unwrap())
-            .spawn()
-            .unwrap();
+        let members = harness::node::free_addresses(1).unwrap();
+        let mut command = Command::new(tool(version, "etcd"));
+        command.args(["--bcrypt-cost=4", "--unsafe-no-fsync"]).current_dir(&folder);
+        let process = harness::etcd::start(command, folder.path(), &members, 0).unwrap();
+        let endpoint = format!("http://{}", members[0]);
         let etcd = PlainEtcd { process, folder, version, endpoint };
         eventually("etcd", async || etcd.ctl("get x").status.success().then_some(())).await;
         etcd
@@ -82,8 +76,7 @@ impl PlainEtcd {
     }
 
     pub(super) fn kill(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        self.process.kill();
     }
 
     /// Returns an endpoint that runs `before_fence` just before it forwards the request for the fence.
@@ -159,12 +152,6 @@ impl PlainEtcd {
             }
         });
         (endpoint, trigger)
-    }
-}
-
-impl Drop for PlainEtcd {
-    fn drop(&mut self) {
-        self.kill();
     }
 }
 

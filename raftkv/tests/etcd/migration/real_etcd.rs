@@ -3,9 +3,10 @@
 
 use super::{assert_says, text};
 use crate::common::{Cluster, eventually, tool};
+use harness::Process;
 use rustix::process::{Pid, Signal, kill_process};
-use std::fs::{self, File};
-use std::process::{Child, Command, Output, Stdio};
+use std::fs;
+use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
@@ -14,7 +15,7 @@ const SEVERAL_EXPIRIES: Duration = Duration::from_secs(8);
 
 /// One member with a self-signed certificate, which requires a client certificate of version 1.
 struct GuardedEtcd {
-    process: Child,
+    _process: Process,
     folder: TempDir,
     endpoint: String,
 }
@@ -32,28 +33,18 @@ impl GuardedEtcd {
         // The CLI gets the certificate as an editor on Windows saves it.
         let saved = fs::read_to_string(folder.path().join("etcd.crt")).unwrap().replace('\n', "\r\n");
         fs::write(folder.path().join("windows.crt"), format!("\u{feff}{saved}")).unwrap();
-        let port = raftkv::launch::ports::free_runs_of_three(1).unwrap()[0];
-        let (endpoint, peer) = (format!("https://127.0.0.1:{port}"), format!("http://127.0.0.1:{}", port + 1));
-        let process = Command::new(tool("etcd", "etcd"))
-            .args([
-                "--listen-client-urls",
-                &endpoint,
-                "--advertise-client-urls",
-                &endpoint,
-                "--listen-peer-urls",
-                &peer,
-            ])
-            .args(["--cert-file=etcd.crt", "--key-file=etcd.key", "--trusted-ca-file=etcd.crt", "--client-cert-auth"])
-            .args([
-                "--auth-token=jwt,priv-key=etcd.key,sign-method=RS256,ttl=2s",
-                "--bcrypt-cost=4",
-                "--max-txn-ops=500",
-            ])
-            .current_dir(&folder)
-            .stderr(File::create(folder.path().join("log")).unwrap())
-            .spawn()
-            .unwrap();
-        let etcd = GuardedEtcd { process, folder, endpoint };
+        let members = harness::node::free_addresses(1).unwrap();
+        let mut command = Command::new(tool("etcd", "etcd"));
+        command.args([
+            "--cert-file=etcd.crt",
+            "--key-file=etcd.key",
+            "--trusted-ca-file=etcd.crt",
+            "--client-cert-auth",
+        ]);
+        command.args(["--auth-token=jwt,priv-key=etcd.key,sign-method=RS256,ttl=2s", "--bcrypt-cost=4"]);
+        command.arg("--max-txn-ops=500").current_dir(&folder);
+        let process = harness::etcd::start(command, folder.path(), &members, 0).unwrap();
+        let etcd = GuardedEtcd { _process: process, folder, endpoint: format!("https://{}", members[0]) };
         eventually("etcd", async || etcd.etcdctl().args(["get", "x"]).output().unwrap().status.success().then_some(()))
             .await;
         for line in [
@@ -120,13 +111,6 @@ impl GuardedEtcd {
         assert!(self.as_root(&format!("lease revoke {lease}")).status.success());
         kill_process(Pid::from_child(&following), Signal::INT).unwrap();
         following.wait_with_output().unwrap()
-    }
-}
-
-impl Drop for GuardedEtcd {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

@@ -187,8 +187,10 @@ async fn the_fence_is_lifted_only_after_the_cluster_has_recorded_that_the_attemp
     // This proxy stops the new cluster when the command tests the fence.
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = listener.local_addr().unwrap().to_string();
-    let (channel, node) =
-        (grpc(&etcd, &etcd.nodes[0], true).await, Pid::from_child(cluster.nodes[0].child.as_ref().unwrap()));
+    let (channel, node) = (
+        grpc(&etcd, &etcd.nodes[0], true).await,
+        Pid::from_raw(cluster.nodes[0].child.as_ref().unwrap().id().cast_signed()).unwrap(),
+    );
     let has_stopped = Arc::new(AtomicBool::new(false));
     let proxy = service_fn(move |request: hyper::Request<Incoming>| {
         if request.uri().path().ends_with("/DeleteRange") && !has_stopped.swap(true, Ordering::Relaxed) {

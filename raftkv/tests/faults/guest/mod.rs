@@ -19,7 +19,7 @@ async fn boot(node: &mut TestNode, options: &[&str]) {
     node.start_with(guest);
     let deadline = Instant::now() + GUEST_DEADLINE;
     while !node.log().contains("serving") {
-        let is_running = node.child.as_mut().unwrap().try_wait().unwrap().is_none();
+        let is_running = node.child.as_mut().unwrap().status().is_none();
         assert!(is_running && Instant::now() < deadline, "the node does not start:\n{}", node.log());
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
