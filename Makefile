@@ -101,9 +101,9 @@ lint: toolchain ## Check formatting, lints, rustdoc, dependencies, scripts and w
 	cargo fmt --all --check
 	shellcheck .ci/run scripts/{chart,check-macos,check-packages,check-programs,demo-tour,fuzz,image,licenses,optimize,package,setup} \
 		scripts/{test,test-conformance,test-judge,test-robustness} tests/testbed/world/guest/{init,install}
-	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache --target-version py315 --config 'src = []' scripts/bench-faults scripts/manual docs/examples tests/containers tests/ecosystem
+	$(TOOLS)/python-lints/bin/ruff check --quiet --no-cache --target-version py315 --config 'src = []' scripts/manual docs/examples tests/containers tests/ecosystem
 	$(TOOLS)/python-lints/bin/mypy --strict --scripts-are-modules --cache-dir /dev/null --python-executable $(TOOLS)/python-library/bin/python \
-		scripts/bench-faults scripts/manual docs/examples
+		scripts/manual docs/examples
 	$(TOOLS)/actionlint/bin/actionlint .github/workflows/*.yml
 	$(TOOLS)/cargo-deny/bin/cargo-deny --locked check licenses bans sources
 	@# The examples of the last release stand for the programs of users, so they must compile unchanged.

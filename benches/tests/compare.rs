@@ -195,6 +195,19 @@ fn both_stores_wait_for_emulated_links_and_disks() {
 
 #[test]
 #[ignore = "needs testbed: make test-all"]
+fn scenarios_of_imperfect_links_and_of_auditing_give_their_rows() {
+    let scenarios = "--only raftkv --scenarios-only --scenarios paced-puts,reordering,narrow,audit";
+    build_beside(env!("CARGO_BIN_EXE_compare"), "raftkv-cli").unwrap();
+    let output = short_run(scenarios).output().unwrap();
+    assert!(output.status.success(), "{}", stderr(&output));
+    let table = String::from_utf8(output.stdout).unwrap();
+    for row in ["| p99 of paced puts at a follower", "| no reordering: ", "| peers on TCP: ", "| no auditing: "] {
+        assert!(table.contains(row), "no {row} in\n{table}");
+    }
+}
+
+#[test]
+#[ignore = "needs testbed: make test-all"]
 fn a_condition_without_an_effect_fails_the_run() {
     let output = short_run("--only raftkv --rtt 20ms --sync-delay 1ms --loss 0.000000000001%").output().unwrap();
     assert!(!output.status.success() && output.stdout.is_empty(), "{output:?}");

@@ -144,12 +144,17 @@ impl Arguments {
     }
 
     pub(crate) fn needs_testbed(&self) -> bool {
-        self.conditions.need_machines() || self.scenarios.contains(&Scenario::Distance)
+        self.conditions.need_machines()
+            || self.scenarios.iter().any(|it| *it == Scenario::Distance || it.runs_in_memory())
     }
 
     /// In memory, a sync takes only the emulated time. However, files there count toward a memory limit.
     pub(crate) fn keeps_data_in_memory(&self) -> bool {
-        self.conditions.sync_delay_us.is_some() && self.conditions.raftkv_memory_mib.is_none() && self.dir.is_none()
+        self.conditions.sync_delay_us.is_some() && self.allows_data_in_memory()
+    }
+
+    pub(crate) fn allows_data_in_memory(&self) -> bool {
+        self.conditions.raftkv_memory_mib.is_none() && self.dir.is_none()
     }
 
     /// Returns the stores of one round, in the order in which they run.

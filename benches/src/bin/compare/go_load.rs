@@ -6,6 +6,7 @@ use crate::cpu::CpuClock;
 use crate::etcd::TlsFiles;
 use crate::members::Members;
 use crate::memory::status_number;
+use crate::raftkv::endpoints;
 use crate::say;
 use anyhow::{Context, ensure};
 use harness::Process;
@@ -99,9 +100,8 @@ impl Load {
 
 /// Returns the command that connects the generator to these addresses, with its stdout piped.
 pub(crate) fn command(addresses: &[SocketAddr], tls: Option<TlsFiles>) -> anyhow::Result<Command> {
-    let endpoints: Vec<String> = addresses.iter().map(SocketAddr::to_string).collect();
     let mut command = Command::new(find()?);
-    command.args(["-endpoints", &endpoints.join(",")]).stdout(Stdio::piped()).kill_on_drop(true);
+    command.args(["-endpoints", &endpoints(addresses)]).stdout(Stdio::piped()).kill_on_drop(true);
     if let Some(tls) = tls {
         command.arg("-ca").arg(tls.authority).arg("-cert").arg(tls.certificate).arg("-key").arg(tls.key);
     }

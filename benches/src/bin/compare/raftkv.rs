@@ -8,7 +8,7 @@
 use crate::etcd::TlsFiles;
 use crate::members::Members;
 use crate::site::Site;
-use crate::target::{Cluster, Target};
+use crate::target::{Cluster, Endpoints, Target};
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use client::{Client, CredentialPaths, Credentials};
@@ -16,8 +16,8 @@ use harness::Process;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf, absolute};
-use std::process::Command;
 use std::time::Duration;
+use tokio::process::Command;
 
 /// The timeout for one operation, including retries.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
@@ -73,6 +73,43 @@ impl Raftkv {
         let file = |name: &str| self.folder.join("cluster/admin").join(name);
         TlsFiles { authority: file("ca.crt"), certificate: file("client.crt"), key: file("client.key") }
     }
+
+    /// Runs `raftkv-cli` with the words of `line`, and returns its output.
+    pub(crate) async fn cli(&self, line: &str) -> anyhow::Result<String> {
+        self.run(Command::new(self.program.with_file_name("raftkv-cli")).args(line.split(' '))).await
+    }
+
+    /// Runs a script that finds both programs in its `PATH`, and returns its output.
+    pub(crate) async fn shell(&self, script: &str) -> anyhow::Result<String> {
+        let script = format!("PATH=${{0%/*}}:$PATH; {script}");
+        self.run(Command::new("bash").args(["-euo", "pipefail", "-c", &script]).arg(&self.program)).await
+    }
+
+    /// Runs `raftkv-cli bench put` at the leader, and returns one figure of its report.
+    pub(crate) async fn bench(&self, options: &str, figure: &str) -> anyhow::Result<f64> {
+        let endpoints = endpoints(&Endpoints::All.choose(&self.addresses, self.leader().await?));
+        let report = self.cli(&format!("bench put {options} -o json --endpoints {endpoints}")).await?;
+        serde_json::from_str::<serde_json::Value>(&report)?[figure]
+            .as_f64()
+            .with_context(|| format!("no {figure} in {report}"))
+    }
+
+    /// Runs a command in the cluster's directory, as the admin.
+    async fn run(&self, command: &mut Command) -> anyhow::Result<String> {
+        let described = format!("{:?}", command.as_std());
+        let TlsFiles { authority, certificate, key } = self.tls_files();
+        command.envs([("RAFTKV_CA", authority), ("RAFTKV_CERT", certificate), ("RAFTKV_KEY", key)]);
+        command.env("RAFTKV_ENDPOINTS", endpoints(&self.addresses)).env("RAFTKV_TIMEOUT", "60s");
+        let output = command.current_dir(&self.folder).kill_on_drop(true).output().await;
+        let output = output.with_context(|| format!("cannot run {described}"))?;
+        ensure!(output.status.success(), "{described} failed: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(String::from_utf8(output.stdout)?)
+    }
+}
+
+/// Joins addresses with commas.
+pub(crate) fn endpoints(addresses: &[SocketAddr]) -> String {
+    addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",")
 }
 
 impl Members for Raftkv {

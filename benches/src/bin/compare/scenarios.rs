@@ -2,6 +2,7 @@
 //! and restart.
 
 use crate::conditions::Conditions;
+use crate::go_load;
 use crate::members::Members;
 use crate::memory::{in_parallel, status_number};
 use crate::statistics::median;
@@ -65,6 +66,31 @@ pub(crate) enum Scenario {
     Queue,
     /// The latency and the failures of a well-behaved client next to each of `--neighbours`
     Neighbours,
+    /// The time until a restarted follower serves again, after it has missed 32 MB
+    CatchUp,
+    /// raftkv: 500 HTTP puts per second, at the leader and at a follower
+    PacedPuts,
+    /// raftkv: puts of 1 MB while 5 % of the packets between the nodes are 4 ms late
+    Reordering,
+    /// raftkv: puts of 100 kB while UDP is limited to 1 Mbit/s, with peers on UDP and on TCP
+    Narrow,
+    /// raftkv: bulk writers alone, beside 50 puts per second, and beside each other
+    Sharing,
+    /// raftkv: the put rate with and without scrubbing
+    Scrub,
+    /// raftkv: the cost of receipts, and the put rate with and without auditing
+    Audit,
+    /// raftkv: saving, verifying and restoring the snapshot of one node with `--keys` keys; needs GNU time
+    Backup,
+}
+
+impl Scenario {
+    /// Whether the scenario runs on the test bed with its data in memory, so that the disk does not
+    /// hide the effect. It then needs root and `scripts/setup testbed`.
+    pub(crate) fn runs_in_memory(self) -> bool {
+        use Scenario::{CatchUp, Narrow, PacedPuts, Reordering, Scrub, Sharing};
+        [CatchUp, PacedPuts, Reordering, Narrow, Sharing, Scrub].contains(&self)
+    }
 }
 
 /// Returns the timeout of one attempt. etcd does not respond to a write that it has forwarded to a
@@ -149,6 +175,20 @@ pub(crate) async fn restart(members: &mut impl Members, attempt: Duration) -> an
     let read = async || workload.check(&key, members.open(node).await?.get(key.clone()).await?.as_ref());
     until_done(async || timeout(attempt, read()).await?).await?;
     Ok([resident, milliseconds(began.elapsed())])
+}
+
+/// Returns the milliseconds from the start of a follower that has missed 32 MB to its first linearizable read.
+pub(crate) async fn catch_up(members: &mut impl Members) -> anyhow::Result<f64> {
+    let node = members.follower().await?;
+    members.processes()[node].kill();
+    let mut others = members.addresses().to_vec();
+    others.remove(node);
+    let load = go_load::command(&others, members.tls())?.args(["-objects=16000", "create"]).output().await?;
+    ensure!(load.status.success(), "{} failed: {}", go_load::PROGRAM, String::from_utf8_lossy(&load.stderr));
+    let began = Instant::now();
+    members.processes()[node].start_again()?;
+    until_done(async || members.open(node).await?.get("key".into()).await.map(drop)).await?;
+    Ok(milliseconds(began.elapsed()))
 }
 
 pub(crate) async fn until_done(attempt: impl AsyncFn() -> anyhow::Result<()>) -> anyhow::Result<()> {

@@ -34,6 +34,11 @@ impl Score {
     pub(crate) fn new(name: &str, goal: Goal, ours: f64, theirs: f64) -> Score {
         Score { name: name.to_owned(), against: ETCD, goal, ours, theirs }
     }
+
+    /// Names a baseline other than etcd.
+    pub(crate) fn against(self, against: &'static str) -> Score {
+        Score { against, ..self }
+    }
 }
 
 /// Whether a higher or a lower value is better.

@@ -1,6 +1,11 @@
 //! Starts the clusters that a scenario needs, one at a time, and pairs each result of raftkv with
 //! its baseline.
 
+mod audit;
+mod backup;
+mod links;
+mod scrub;
+
 use crate::arguments::Arguments;
 use crate::etcd::{Etcd, EtcdSettings};
 use crate::growth::Rates;
@@ -8,7 +13,7 @@ use crate::members::Members;
 use crate::neighbours::{self, Trial};
 use crate::raftkv::Raftkv;
 use crate::results::Store;
-use crate::scenarios::{Scenario, TIMEOUT, attempt_timeout, failover, range, restart};
+use crate::scenarios::{Scenario, TIMEOUT, attempt_timeout, catch_up, failover, range, restart};
 use crate::scorecard::Goal::{AtLeast, AtMost};
 use crate::scorecard::Score;
 use crate::site::Site;
@@ -16,7 +21,7 @@ use crate::soak::soak;
 use crate::target::{Cluster, Endpoints};
 use crate::traffic::{self, Traffic};
 use crate::workload::{Operation, Workload};
-use crate::{Programs, distance, growth, latency, say};
+use crate::{Programs, distance, growth, latency, say, testbed};
 use anyhow::Context;
 use std::path::Path;
 use std::sync::Arc;
@@ -41,12 +46,21 @@ pub(crate) struct Stage<'a> {
 impl Stage<'_> {
     /// Runs one round. The scenario `neighbours` has no scores, and adds its results to `trials`.
     pub(crate) async fn run_scenario(&self, scenario: Scenario, trials: &mut Vec<Trial>) -> anyhow::Result<Vec<Score>> {
+        let mut stage = Stage { ..*self };
+        stage.site.is_on_testbed |= scenario.runs_in_memory();
+        if scenario.runs_in_memory() && self.arguments.allows_data_in_memory() {
+            stage.folder = Path::new(testbed::MEMORY);
+        }
+        stage.measure(scenario, trials).await
+    }
+
+    async fn measure(&self, scenario: Scenario, trials: &mut Vec<Trial>) -> anyhow::Result<Vec<Score>> {
         let arguments = self.arguments;
         let rates = async |nodes, keys| self.raftkv(nodes, async |it| growth::rates(it, keys, arguments).await).await;
         let of_rates = |name: &str, against, [puts, gets]: [f64; 2], ours: Rates, theirs: Rates| {
             vec![
-                Score { against, ..Score::new(&format!("puts/s, {name}"), AtLeast(puts), ours.puts, theirs.puts) },
-                Score { against, ..Score::new(&format!("gets/s, {name}"), AtLeast(gets), ours.gets, theirs.gets) },
+                Score::new(&format!("puts/s, {name}"), AtLeast(puts), ours.puts, theirs.puts).against(against),
+                Score::new(&format!("gets/s, {name}"), AtLeast(gets), ours.gets, theirs.gets).against(against),
             ]
         };
         Ok(match scenario {
@@ -74,7 +88,7 @@ impl Stage<'_> {
                     of_rates("ten million keys", "100,000 keys", [0.5, 0.5], ours, rates(3, 100_000).await?);
                 let lag =
                     Score::new("lag of followers with ten million keys, ms", AtMost(1.0), ours.lag_ms, LAG_MS_MAX);
-                scores.push(Score { against: "the limit", ..lag });
+                scores.push(lag.against("the limit"));
                 if self.programs.etcd.is_some() {
                     let theirs = self.etcd(async |it| growth::rates(it, MANY_KEYS, arguments).await).await?;
                     scores.extend(of_rates("ten million keys in both stores", "etcd", [2.0, 2.0], ours, theirs));
@@ -95,10 +109,7 @@ impl Stage<'_> {
                     (growth::disk_rate(self.folder)?, Arc::new(Workload::new(arguments.keys, 1 << 20)));
                 let ours =
                     self.raftkv(3, async |it| growth::rate(it, &workload, Operation::Put, 8, arguments).await).await?;
-                vec![Score {
-                    against: "a third of the disk",
-                    ..Score::new("puts/s of 1 MiB", AtLeast(0.3), ours, disk / 3.0)
-                }]
+                vec![Score::new("puts/s of 1 MiB", AtLeast(0.3), ours, disk / 3.0).against("a third of the disk")]
             }
             Scenario::Distance => vec![self.distance().await?],
             Scenario::Latency => self.latency().await?,
@@ -115,12 +126,24 @@ impl Stage<'_> {
                 trials.extend(self.neighbours().await?);
                 Vec::new()
             }
+            Scenario::CatchUp => {
+                let theirs = self.etcd(async |it| catch_up(it).await).await?;
+                let ours = self.raftkv(3, async |it| catch_up(it).await).await?;
+                vec![Score::new("catching up on 32 MB after a restart, ms", AtMost(1.0), ours, theirs)]
+            }
+            Scenario::PacedPuts => self.paced_puts().await?,
+            Scenario::Reordering => vec![self.reordering().await?],
+            Scenario::Narrow => vec![self.narrow().await?],
+            Scenario::Sharing => self.sharing().await?,
+            Scenario::Scrub => self.raftkv(3, async |it| scrub::measure(it, arguments.seconds).await).await?,
+            Scenario::Audit => self.raftkv(3, async |it| audit::measure(it, arguments.seconds).await).await?,
+            Scenario::Backup => self.raftkv(1, async |it| backup::measure(it, self.site, arguments.keys).await).await?,
             Scenario::Soak => {
                 let [ours, disk] = self.raftkv(3, async |it| soak(it, self.folder, arguments).await).await?;
                 let name = format!("longest wait in {} s at half of peak, ms", arguments.soak_seconds);
                 let wait = Score::new(&name, AtMost(1.0), ours, disk + SOAK_MARGIN_MS);
                 let sync = Score::new("the disk's longest fdatasync meanwhile, ms", AtMost(1.0), disk, 100.0);
-                [wait, sync].map(|score| Score { against: "the limit", ..score }).into()
+                [wait, sync].map(|score| score.against("the limit")).into()
             }
         })
     }
