@@ -2,10 +2,11 @@
 
 use crate::common::bed::{Bed, Machine};
 use crate::common::{RAFTKV, cli_binary, eventually, stderr};
+use harness::Process;
 use pki::{Certificate, Holder};
 use std::fs::{self, File};
 use std::path::Path;
-use std::process::{Child, Command, Output};
+use std::process::{Command, Output};
 
 const MACHINE: Machine = Machine(1);
 const ADDRESS: &str = "10.0.0.1";
@@ -19,7 +20,7 @@ const RUNTIME: &str = r#"echo "$0" >/proc/sys/kernel/hostname
 /// `raftkv run` with a host name of its own. Dropping it kills the node.
 struct Container<'v> {
     volume: &'v Path,
-    child: Child,
+    child: Process,
 }
 
 impl<'v> Container<'v> {
@@ -29,11 +30,12 @@ impl<'v> Container<'v> {
         command.args([RAFTKV, "run", "--dir"]).arg(volume.join("data")).args(options);
         command.env("container", "oci").env("RAFTKV_STORAGE_LOG_SEGMENT_MIB", "4");
         let log = volume.join("log");
-        let mut container = Container { volume, child: command.stderr(File::create(&log).unwrap()).spawn().unwrap() };
+        File::create(&log).unwrap();
+        let mut container = Container { volume, child: Process::start(command, &log).unwrap() };
         // Until the node logs, the process may still be in the test's own namespaces.
         let has_settled = || {
             let text = fs::read_to_string(&log).unwrap();
-            assert!(container.child.try_wait().unwrap().is_none(), "{text}");
+            assert!(container.child.status().is_none(), "{text}");
             std::future::ready(text.contains("serving").then_some(()))
         };
         eventually("the node", has_settled).await;
@@ -59,12 +61,6 @@ impl<'v> Container<'v> {
     fn assert_advertises(&self, host: &str) {
         let members = self.cli("member list");
         assert!(members.contains(&format!("{host}:7420")) && members.contains(&format!("{host}:7421")), "{members}");
-    }
-}
-
-impl Drop for Container<'_> {
-    fn drop(&mut self) {
-        let _ended = self.child.kill().and_then(|()| self.child.wait());
     }
 }
 

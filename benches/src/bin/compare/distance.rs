@@ -14,8 +14,8 @@ const DELAY: Duration = Duration::from_millis(75);
 const RUNS: usize = 7;
 
 /// Returns the median time of a put in milliseconds. The nodes must be on the test bed.
-pub(crate) async fn put(members: &impl Members, mut client: Command) -> anyhow::Result<f64> {
-    let leader = members.addresses()[members.leader().await?];
+pub(crate) async fn put(members: &Members, mut client: Command) -> anyhow::Result<f64> {
+    let leader = members.addresses[members.leader().await?];
     client.args(["--endpoints", &leader.to_string(), "put", "key", "value"]);
     let link = json!({"link": {"from": [CLIENT], "both_ways": true, "delay_ns": DELAY.as_nanos()}});
     let mut fault = Injection::start("--scenarios distance", &link)?;

@@ -9,10 +9,9 @@ mod tls;
 
 use crate::members::Members;
 use crate::site::Site;
-use crate::target::Cluster;
+use crate::target::Dial;
 use anyhow::Context;
 pub(crate) use connection::EtcdConnection;
-use harness::Process;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -31,13 +30,6 @@ pub(crate) struct EtcdSettings {
     pub(crate) request_bytes_max: Option<usize>,
 }
 
-/// Three running members.
-pub(crate) struct Etcd {
-    processes: Vec<Process>,
-    addresses: Vec<SocketAddr>,
-    tls: Option<TlsFiles>,
-}
-
 /// Finds `etcd` on PATH.
 pub(crate) fn find() -> anyhow::Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -48,62 +40,32 @@ pub(crate) fn find() -> anyhow::Result<PathBuf> {
     )
 }
 
-impl Etcd {
-    /// Starts three members with their data in `folder`, and waits until all of them know a leader.
-    pub(crate) async fn start(site: Site<'_>, folder: &Path, settings: &EtcdSettings) -> anyhow::Result<Etcd> {
-        fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
-        let addresses = site.choose_addresses()?;
-        let tls = if settings.tls { Some(TlsFiles::create(folder, &addresses)?) } else { None };
-        let mut etcd = Etcd { processes: Vec::new(), addresses, tls };
-        for number in 0..etcd.addresses.len() {
-            let mut command = site.command(number, &settings.program)?;
-            command.args([&format!("--quota-backend-bytes={QUOTA_BYTES}"), "--logger=zap", "--log-level=warn"]);
-            command.args(settings.request_bytes_max.map(|bytes| format!("--max-request-bytes={bytes}")));
-            if let Some(files) = &etcd.tls {
-                for prefix in ["", "peer-"] {
-                    command.arg(format!("--{prefix}trusted-ca-file={}", files.authority.display()));
-                    command.arg(format!("--{prefix}cert-file={}", files.certificate.display()));
-                    command.arg(format!("--{prefix}key-file={}", files.key.display()));
-                    command.arg(format!("--{prefix}client-cert-auth"));
-                }
+/// Starts three members with their data in `folder`, and waits until all of them know a leader.
+pub(crate) async fn start(site: Site<'_>, folder: &Path, settings: &EtcdSettings) -> anyhow::Result<Members> {
+    fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
+    let addresses = site.choose_addresses()?;
+    let tls = if settings.tls { Some(TlsFiles::create(folder, &addresses)?) } else { None };
+    let mut etcd = Members { processes: Vec::new(), addresses, tls };
+    for number in 0..etcd.addresses.len() {
+        let mut command = site.command(number, &settings.program)?;
+        command.args([&format!("--quota-backend-bytes={QUOTA_BYTES}"), "--logger=zap", "--log-level=warn"]);
+        command.args(settings.request_bytes_max.map(|bytes| format!("--max-request-bytes={bytes}")));
+        if let Some(files) = &etcd.tls {
+            for prefix in ["", "peer-"] {
+                command.arg(format!("--{prefix}trusted-ca-file={}", files.authority.display()));
+                command.arg(format!("--{prefix}cert-file={}", files.certificate.display()));
+                command.arg(format!("--{prefix}key-file={}", files.key.display()));
+                command.arg(format!("--{prefix}client-cert-auth"));
             }
-            etcd.processes.push(harness::etcd::start(command, folder, &etcd.addresses, number)?);
         }
-        etcd.wait_for_leader().await?;
-        Ok(etcd)
+        etcd.processes.push(harness::etcd::start(command, folder, &etcd.addresses, number)?);
     }
+    etcd.wait_for_leader().await?;
+    Ok(etcd)
 }
 
-impl Members for Etcd {
-    fn addresses(&self) -> &[SocketAddr] {
-        &self.addresses
-    }
-
-    fn tls(&self) -> Option<TlsFiles> {
-        self.tls.clone()
-    }
-
-    fn processes(&mut self) -> &mut [Process] {
-        &mut self.processes
-    }
-}
-
-impl Cluster for Etcd {
-    type Target = EtcdConnection;
-
-    fn members(&self) -> &impl Members {
-        self
-    }
-
-    fn members_mut(&mut self) -> &mut impl Members {
-        self
-    }
-
-    async fn dial(&self, address: SocketAddr) -> anyhow::Result<EtcdConnection> {
-        EtcdConnection::open(address, self.tls.as_ref()).await
-    }
-
-    fn process_ids(&self) -> Vec<u32> {
-        self.processes.iter().map(Process::id).collect()
+impl Dial for EtcdConnection {
+    async fn dial(members: &Members, address: SocketAddr) -> anyhow::Result<EtcdConnection> {
+        EtcdConnection::open(address, members.tls.as_ref()).await
     }
 }

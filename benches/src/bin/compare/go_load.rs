@@ -9,7 +9,6 @@ use crate::memory::status_number;
 use crate::raftkv::endpoints;
 use crate::say;
 use anyhow::{Context, ensure};
-use harness::Process;
 use serde::Deserialize;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -52,10 +51,10 @@ pub(crate) struct Phase {
 
 impl Load {
     /// Runs the phases, and returns their measurements in order.
-    pub(crate) async fn run(&self, members: &mut impl Members) -> anyhow::Result<Vec<Phase>> {
+    pub(crate) async fn run(&self, members: &Members) -> anyhow::Result<Vec<Phase>> {
         let mut load = self.command(members)?.spawn().with_context(|| format!("cannot start {PROGRAM}"))?;
         let mut lines = BufReader::new(load.stdout.take().expect("it is piped")).lines();
-        let nodes: Vec<u32> = members.processes().iter().map(Process::id).collect();
+        let nodes = members.process_ids();
         let mut measured = Vec::new();
         for (name, _) in &self.phases {
             let failed = || format!("{PROGRAM} failed in the phase {name}; its error is above");
@@ -88,8 +87,8 @@ impl Load {
         Ok(measured)
     }
 
-    fn command(&self, members: &impl Members) -> anyhow::Result<Command> {
-        let mut command = command(members.addresses(), members.tls())?;
+    fn command(&self, members: &Members) -> anyhow::Result<Command> {
+        let mut command = command(&members.addresses, members.tls.clone())?;
         command.args(self.options.iter().map(|(name, value)| format!("-{name}={value}")));
         let phase =
             |(name, seconds): &(&str, Option<u64>)| seconds.map_or((*name).to_owned(), |it| format!("{name}:{it}s"));

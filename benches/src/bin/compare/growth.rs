@@ -7,7 +7,7 @@ use crate::measurement::Measurement;
 use crate::members::Members;
 use crate::memory::status_number;
 use crate::scenarios::{SETTLING, fill, milliseconds, until_done};
-use crate::target::{Cluster, Endpoints};
+use crate::target::{Dial, Endpoints};
 use crate::workload::{Operation, Workload};
 use anyhow::ensure;
 use etcd_api::etcdserverpb::{RangeRequest, RangeResponse};
@@ -22,15 +22,15 @@ pub(crate) const CLIENTS: usize = 1000;
 const LAG_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns the throughput of a closed loop, in operations per second.
-pub(crate) async fn rate(
-    nodes: &impl Cluster,
+pub(crate) async fn rate<T: Dial>(
+    nodes: &Members,
     workload: &Arc<Workload>,
     operation: Operation,
     clients: usize,
     arguments: &Arguments,
 ) -> anyhow::Result<f64> {
     let (warm_up, measured) = (Duration::from_secs(arguments.warmup), Duration::from_secs(arguments.seconds));
-    let connections = nodes.connect(Endpoints::Leader, arguments.connections_for(clients)).await?;
+    let connections = nodes.connect::<T>(Endpoints::Leader, arguments.connections_for(clients)).await?;
     let Measurement { timings, failures, .. } =
         generator::run(&connections, workload, Plan { operation, clients, warm_up, measured }, &[]).await?;
     ensure!(failures.count == 0, "a {operation} failed: {}", failures.first.unwrap_or_default());
@@ -49,18 +49,18 @@ pub(crate) struct Rates {
 }
 
 /// Writes the given number of keys, and then measures the puts and the gets per second.
-pub(crate) async fn rates(nodes: &(impl Cluster + Members), keys: u64, arguments: &Arguments) -> anyhow::Result<Rates> {
+pub(crate) async fn rates<T: Dial>(nodes: &Members, keys: u64, arguments: &Arguments) -> anyhow::Result<Rates> {
     let workload = Arc::new(Workload::new(keys, arguments.value_bytes));
     fill(nodes, &workload).await?;
     sleep(SETTLING).await;
     let (connections, mut lag) = (connect_all(nodes).await?, Duration::ZERO);
     let puts = tokio::select! {
-        puts = rate(nodes, &workload, Operation::Put, CLIENTS, arguments) => puts?,
+        puts = rate::<T>(nodes, &workload, Operation::Put, CLIENTS, arguments) => puts?,
         Err(error) = probe_lag(&connections, Duration::from_secs(arguments.warmup), &mut lag) => return Err(error),
     };
     // A node that is far behind finishes no probe before the puts end.
     let lag_ms = milliseconds(lag.max(lag_behind_leader(&connections).await?));
-    let gets = rate(nodes, &workload, Operation::Get, CLIENTS, arguments).await?;
+    let gets = rate::<T>(nodes, &workload, Operation::Get, CLIENTS, arguments).await?;
     let peak_kib =
         nodes.process_ids().into_iter().map(|node| status_number(node, "VmHWM:")).sum::<anyhow::Result<u64>>()?;
     Ok(Rates { puts, gets, lag_ms, memory_mib: peak_kib as f64 / 1024.0 })
@@ -79,9 +79,9 @@ async fn probe_lag(
     }
 }
 
-async fn connect_all(nodes: &impl Members) -> anyhow::Result<Vec<EtcdConnection>> {
+async fn connect_all(nodes: &Members) -> anyhow::Result<Vec<EtcdConnection>> {
     let mut connections = Vec::new();
-    for node in 0..nodes.addresses().len() {
+    for node in 0..nodes.addresses.len() {
         connections.push(nodes.open(node).await?);
     }
     Ok(connections)

@@ -21,9 +21,9 @@ struct Percentile {
     ms: f64,
 }
 
-pub(crate) async fn measure(members: &impl Members, seconds: u64) -> anyhow::Result<Report> {
+pub(crate) async fn measure(members: &Members, seconds: u64) -> anyhow::Result<Report> {
     let leader = members.leader().await?;
-    let mut command = go_load::command(&Endpoints::All.choose(members.addresses(), leader), members.tls())?;
+    let mut command = go_load::command(&Endpoints::All.choose(&members.addresses, leader), members.tls.clone())?;
     let output = command.arg(format!("latency:{seconds}s")).output().await;
     let output = output.with_context(|| format!("cannot start {PROGRAM}"))?;
     ensure!(output.status.success(), "{} ({})", String::from_utf8_lossy(&output.stderr).trim_end(), output.status);

@@ -27,7 +27,6 @@ mod members;
 mod memory;
 mod neighbours;
 mod raftkv;
-mod raftkv_etcd;
 mod raftkv_http;
 mod report;
 mod results;

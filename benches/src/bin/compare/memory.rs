@@ -2,7 +2,8 @@
 //! and a large list.
 
 use crate::etcd::EtcdConnection;
-use crate::target::{Cluster, Endpoints, Target};
+use crate::members::Members;
+use crate::target::{Endpoints, Target};
 use anyhow::Context;
 use bytes::Bytes;
 use etcd_api::etcdserverpb::kv_client::KvClient;
@@ -42,12 +43,9 @@ pub(crate) struct Memory {
 }
 
 /// Applies the workloads to a new cluster one after another, and measures the peak of each.
-pub(crate) async fn measure<C: Cluster<Target = EtcdConnection>>(
-    cluster: &C,
-    endpoints: Endpoints,
-) -> anyhow::Result<Memory> {
+pub(crate) async fn measure(cluster: &Members, endpoints: Endpoints) -> anyhow::Result<Memory> {
     let processes = cluster.process_ids();
-    let connection = cluster.connect(endpoints, 1).await?.remove(0);
+    let connection = cluster.connect::<EtcdConnection>(endpoints, 1).await?.remove(0);
     let idle = peak(&processes).await?;
 
     let mut streams = Vec::new();

@@ -18,7 +18,7 @@ use crate::members::Members;
 use crate::memory::status_number;
 use crate::results::Store;
 use crate::say;
-use crate::target::{Cluster, Endpoints};
+use crate::target::{Dial, Endpoints};
 pub(crate) use kind::Neighbour;
 use large_writers::LargeWriters;
 use role::Cast;
@@ -31,8 +31,8 @@ pub(crate) use trial::Trial;
 const MEMORY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Measures the victim for `seconds` without the neighbour, and for `seconds` with it.
-pub(crate) async fn run(
-    cluster: &mut (impl Cluster + Members),
+pub(crate) async fn run<T: Dial>(
+    cluster: &mut Members,
     store: Store,
     neighbour: Neighbour,
     seconds: u64,
@@ -40,25 +40,25 @@ pub(crate) async fn run(
     let cast = Cast::new(cluster, store, seconds).await?;
     let quiet = cast.victim().await?.finish().await?;
     let mut peak_kib = 0;
-    let (disturbed, error) = match disturb(cluster, &cast, neighbour, &mut peak_kib).await {
+    let (disturbed, error) = match disturb::<T>(cluster, &cast, neighbour, &mut peak_kib).await {
         Ok(disturbed) => (Some(disturbed), None),
         Err(error) => (None, Some(format!("{error:#}"))),
     };
-    let exits = cluster.processes().iter_mut().filter_map(|node| node.check_running().err());
+    let exits = cluster.processes.iter_mut().filter_map(|node| node.check_running().err());
     let dead_nodes = exits.inspect(|exit| say(&format!("{exit:#}\n"))).count();
     let peak_mib = (peak_kib > 0).then_some(peak_kib as f64 / 1024.0);
     Ok(Trial { neighbour, store, quiet, disturbed, error, dead_nodes, peak_mib })
 }
 
-async fn disturb(
-    cluster: &impl Cluster,
+async fn disturb<T: Dial>(
+    cluster: &Members,
     cast: &Cast,
     neighbour: Neighbour,
     peak_kib: &mut u64,
 ) -> anyhow::Result<Disturbed> {
     let nodes = cluster.process_ids();
     if neighbour == Neighbour::Writers8m {
-        let connections = cluster.connect(Endpoints::Leader, large_writers::WRITERS).await?;
+        let connections = cluster.connect::<T>(Endpoints::Leader, large_writers::WRITERS).await?;
         let victim = cast.victim().await?;
         let measure = async {
             let writers = LargeWriters::start(connections);

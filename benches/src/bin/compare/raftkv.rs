@@ -8,11 +8,10 @@
 use crate::etcd::TlsFiles;
 use crate::members::Members;
 use crate::site::Site;
-use crate::target::{Cluster, Endpoints, Target};
+use crate::target::{Dial, Endpoints, Target};
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use client::{Client, CredentialPaths, Credentials};
-use harness::Process;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf, absolute};
@@ -22,10 +21,9 @@ use tokio::process::Command;
 /// The timeout for one operation, including retries.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Three running nodes.
+/// A running cluster with its files.
 pub(crate) struct Raftkv {
-    processes: Vec<Process>,
-    addresses: Vec<SocketAddr>,
+    pub(crate) members: Members,
     program: PathBuf,
     folder: PathBuf,
 }
@@ -52,26 +50,23 @@ impl Raftkv {
         fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
         let addresses = site.choose_addresses()?;
         harness::node::init(program, &folder.join("cluster"), &addresses, &[])?;
-        let mut raftkv =
-            Raftkv { processes: Vec::new(), addresses, program: absolute(program)?, folder: absolute(folder)? };
+        let folder = absolute(folder)?;
+        let [authority, certificate, key] =
+            ["ca.crt", "client.crt", "client.key"].map(|name| folder.join("cluster/admin").join(name));
+        let members = Members { processes: Vec::new(), addresses, tls: Some(TlsFiles { authority, certificate, key }) };
+        let mut raftkv = Raftkv { members, program: absolute(program)?, folder };
         raftkv.start_nodes(site).await?;
         Ok(raftkv)
     }
 
     /// Starts the nodes in the subdirectory `cluster`, in place of any earlier processes.
     pub(crate) async fn start_nodes(&mut self, site: Site<'_>) -> anyhow::Result<()> {
-        self.processes.clear();
-        for node in 0..self.addresses.len() {
+        self.members.processes.clear();
+        for node in 0..self.members.addresses.len() {
             let folder = self.folder.join(format!("cluster/n{}", node + 1));
-            self.processes.push(harness::node::start(site.command(node, &self.program)?, &folder)?);
+            self.members.processes.push(harness::node::start(site.command(node, &self.program)?, &folder)?);
         }
-        self.wait_for_leader().await
-    }
-
-    /// The admin's files.
-    pub(crate) fn tls_files(&self) -> TlsFiles {
-        let file = |name: &str| self.folder.join("cluster/admin").join(name);
-        TlsFiles { authority: file("ca.crt"), certificate: file("client.crt"), key: file("client.key") }
+        self.members.wait_for_leader().await
     }
 
     /// Runs `raftkv-cli` with the words of `line`, and returns its output.
@@ -87,7 +82,7 @@ impl Raftkv {
 
     /// Runs `raftkv-cli bench put` at the leader, and returns one figure of its report.
     pub(crate) async fn bench(&self, options: &str, figure: &str) -> anyhow::Result<f64> {
-        let endpoints = endpoints(&Endpoints::All.choose(&self.addresses, self.leader().await?));
+        let endpoints = endpoints(&Endpoints::All.choose(&self.members.addresses, self.members.leader().await?));
         let report = self.cli(&format!("bench put {options} -o json --endpoints {endpoints}")).await?;
         serde_json::from_str::<serde_json::Value>(&report)?[figure]
             .as_f64()
@@ -97,9 +92,10 @@ impl Raftkv {
     /// Runs a command in the cluster's directory, as the admin.
     async fn run(&self, command: &mut Command) -> anyhow::Result<String> {
         let described = format!("{:?}", command.as_std());
-        let TlsFiles { authority, certificate, key } = self.tls_files();
-        command.envs([("RAFTKV_CA", authority), ("RAFTKV_CERT", certificate), ("RAFTKV_KEY", key)]);
-        command.env("RAFTKV_ENDPOINTS", endpoints(&self.addresses)).env("RAFTKV_TIMEOUT", "60s");
+        if let Some(TlsFiles { authority, certificate, key }) = &self.members.tls {
+            command.envs([("RAFTKV_CA", authority), ("RAFTKV_CERT", certificate), ("RAFTKV_KEY", key)]);
+        }
+        command.env("RAFTKV_ENDPOINTS", endpoints(&self.members.addresses)).env("RAFTKV_TIMEOUT", "60s");
         let output = command.current_dir(&self.folder).kill_on_drop(true).output().await;
         let output = output.with_context(|| format!("cannot run {described}"))?;
         ensure!(output.status.success(), "{described} failed: {}", String::from_utf8_lossy(&output.stderr));
@@ -112,36 +108,12 @@ pub(crate) fn endpoints(addresses: &[SocketAddr]) -> String {
     addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",")
 }
 
-impl Members for Raftkv {
-    fn addresses(&self) -> &[SocketAddr] {
-        &self.addresses
-    }
-
-    fn tls(&self) -> Option<TlsFiles> {
-        Some(self.tls_files())
-    }
-
-    fn processes(&mut self) -> &mut [Process] {
-        &mut self.processes
-    }
-}
-
-impl Cluster for Raftkv {
-    type Target = RaftkvConnection;
-
-    fn members(&self) -> &impl Members {
-        self
-    }
-
-    fn members_mut(&mut self) -> &mut impl Members {
-        self
-    }
-
-    async fn dial(&self, address: SocketAddr) -> anyhow::Result<RaftkvConnection> {
-        let TlsFiles { authority, certificate, key } = self.tls_files();
+impl Dial for RaftkvConnection {
+    async fn dial(members: &Members, address: SocketAddr) -> anyhow::Result<RaftkvConnection> {
+        let TlsFiles { authority, certificate, key } = members.tls.clone().context("raftkv needs TLS")?;
         let paths = CredentialPaths { authority, certificate, key };
         // A client reads from the first endpoint that responds.
-        let others = self.addresses.iter().filter(|other| **other != address);
+        let others = members.addresses.iter().filter(|other| **other != address);
         let client = Client::builder()
             .endpoints(std::iter::once(&address).chain(others).map(SocketAddr::to_string))
             .credentials(Credentials::load(&paths).context("cannot load the admin's certificate")?)
@@ -149,10 +121,6 @@ impl Cluster for Raftkv {
             .build()
             .context("cannot make a client")?;
         Ok(RaftkvConnection { client })
-    }
-
-    fn process_ids(&self) -> Vec<u32> {
-        self.processes.iter().map(Process::id).collect()
     }
 }
 

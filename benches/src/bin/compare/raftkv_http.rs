@@ -1,9 +1,7 @@
-//! A three-node raftkv cluster, accessed through its HTTPS port with HTTP/2.
+//! raftkv's HTTP API, through its HTTPS port with HTTP/2.
 
-use crate::etcd::TlsFiles;
 use crate::members::Members;
-use crate::raftkv::Raftkv;
-use crate::target::{Cluster, Target};
+use crate::target::{Dial, Target};
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -13,29 +11,6 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::net::SocketAddr;
 use tokio::net::TcpStream;
 
-/// Three running nodes.
-pub(crate) struct RaftkvHttp(pub(crate) Raftkv);
-
-impl Cluster for RaftkvHttp {
-    type Target = HttpConnection;
-
-    fn members(&self) -> &impl Members {
-        &self.0
-    }
-
-    fn members_mut(&mut self) -> &mut impl Members {
-        &mut self.0
-    }
-
-    async fn dial(&self, address: SocketAddr) -> anyhow::Result<HttpConnection> {
-        HttpConnection::open(address, &self.0.tls_files()).await
-    }
-
-    fn process_ids(&self) -> Vec<u32> {
-        self.0.process_ids()
-    }
-}
-
 /// One connection, on which many requests run at the same time.
 #[derive(Clone)]
 pub(crate) struct HttpConnection {
@@ -43,17 +18,19 @@ pub(crate) struct HttpConnection {
     sender: SendRequest<Full<Bytes>>,
 }
 
-impl HttpConnection {
-    pub(crate) async fn open(address: SocketAddr, tls: &TlsFiles) -> anyhow::Result<HttpConnection> {
+impl Dial for HttpConnection {
+    async fn dial(members: &Members, address: SocketAddr) -> anyhow::Result<HttpConnection> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        let stream = tls.secure(stream).await?;
+        let stream = members.tls.as_ref().context("the HTTP API needs TLS")?.secure(stream).await?;
         let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
         // The task exits when the last sender is dropped. The requests report its errors.
         tokio::spawn(connection);
         Ok(HttpConnection { address, sender })
     }
+}
 
+impl HttpConnection {
     async fn request(&self, method: Method, key: Bytes, body: Bytes) -> anyhow::Result<(StatusCode, Bytes)> {
         let key = std::str::from_utf8(&key).context("the keys of the workload are text")?;
         let uri = format!("https://{}/v1/kv/{key}", self.address);

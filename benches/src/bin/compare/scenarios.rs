@@ -100,7 +100,7 @@ pub(crate) fn attempt_timeout(conditions: Conditions) -> Duration {
 }
 
 /// Writes every key of a workload once.
-pub(crate) async fn fill(members: &impl Members, workload: &Workload) -> anyhow::Result<()> {
+pub(crate) async fn fill(members: &Members, workload: &Workload) -> anyhow::Result<()> {
     let connection = members.open(members.leader().await?).await?;
     let write = |part: usize| {
         let (first, mut choices) = (part as u64 * PUTS_PER_TRANSACTION, Choices::of_client(part));
@@ -116,7 +116,7 @@ pub(crate) async fn fill(members: &impl Members, workload: &Workload) -> anyhow:
 
 /// Returns the latency of the first range read and the median of a hundred reads, in milliseconds.
 /// Each read starts at a different key and follows the creation of a key.
-pub(crate) async fn range(members: &impl Members) -> anyhow::Result<[f64; 2]> {
+pub(crate) async fn range(members: &Members) -> anyhow::Result<[f64; 2]> {
     const KEYS: u64 = 100_000;
     fill(members, &Workload::new(KEYS, VALUE_BYTES)).await?;
     sleep(SETTLING).await;
@@ -138,18 +138,14 @@ pub(crate) async fn range(members: &impl Members) -> anyhow::Result<[f64; 2]> {
 }
 
 /// Returns the longest time between two responses to one writer, in milliseconds.
-pub(crate) async fn failover(
-    members: &mut impl Members,
-    writer: impl Target,
-    attempt: Duration,
-) -> anyhow::Result<f64> {
+pub(crate) async fn failover(members: &mut Members, writer: impl Target, attempt: Duration) -> anyhow::Result<f64> {
     let leader = members.leader().await?;
     let put = async || timeout(attempt, writer.put("key".into(), "value".into())).await?;
     let mut longest = Duration::ZERO;
     for is_measured in [false, true] {
         let (began, mut last) = (Instant::now(), Instant::now());
         if is_measured {
-            members.processes()[leader].kill();
+            members.processes[leader].kill();
         }
         while began.elapsed() < Duration::from_secs(2) {
             until_done(put).await?;
@@ -162,31 +158,31 @@ pub(crate) async fn failover(
 
 /// Returns the resident MiB of the median node, and the milliseconds from a follower's start to
 /// its first linearizable read.
-pub(crate) async fn restart(members: &mut impl Members, attempt: Duration) -> anyhow::Result<[f64; 2]> {
+pub(crate) async fn restart(members: &mut Members, attempt: Duration) -> anyhow::Result<[f64; 2]> {
     let workload = Workload::new(1_000_000, VALUE_BYTES);
     fill(members, &workload).await?;
     sleep(SETTLING).await;
-    let resident = members.processes().iter().map(|node| Ok(status_number(node.id(), "VmRSS:")? as f64 / 1024.0));
+    let resident = members.processes.iter().map(|node| Ok(status_number(node.id(), "VmRSS:")? as f64 / 1024.0));
     let resident = median(resident.collect::<anyhow::Result<Vec<_>>>()?).context("there are no nodes")?;
     let (node, key) = (members.follower().await?, Workload::key(workload.keys() - 1));
-    members.processes()[node].kill();
+    members.processes[node].kill();
     let began = Instant::now();
-    members.processes()[node].start_again()?;
+    members.processes[node].start_again()?;
     let read = async || workload.check(&key, members.open(node).await?.get(key.clone()).await?.as_ref());
     until_done(async || timeout(attempt, read()).await?).await?;
     Ok([resident, milliseconds(began.elapsed())])
 }
 
 /// Returns the milliseconds from the start of a follower that has missed 32 MB to its first linearizable read.
-pub(crate) async fn catch_up(members: &mut impl Members) -> anyhow::Result<f64> {
+pub(crate) async fn catch_up(members: &mut Members) -> anyhow::Result<f64> {
     let node = members.follower().await?;
-    members.processes()[node].kill();
-    let mut others = members.addresses().to_vec();
+    members.processes[node].kill();
+    let mut others = members.addresses.clone();
     others.remove(node);
-    let load = go_load::command(&others, members.tls())?.args(["-objects=16000", "create"]).output().await?;
+    let load = go_load::command(&others, members.tls.clone())?.args(["-objects=16000", "create"]).output().await?;
     ensure!(load.status.success(), "{} failed: {}", go_load::PROGRAM, String::from_utf8_lossy(&load.stderr));
     let began = Instant::now();
-    members.processes()[node].start_again()?;
+    members.processes[node].start_again()?;
     until_done(async || members.open(node).await?.get("key".into()).await.map(drop)).await?;
     Ok(milliseconds(began.elapsed()))
 }

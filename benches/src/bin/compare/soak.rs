@@ -3,10 +3,11 @@
 use crate::arguments::Arguments;
 use crate::generator::establish;
 use crate::growth::{CLIENTS, rate};
-use crate::raftkv::{Raftkv, RaftkvConnection};
+use crate::members::Members;
+use crate::raftkv::RaftkvConnection;
 use crate::say;
 use crate::scenarios::SETTLING;
-use crate::target::{Cluster, Endpoints, Target};
+use crate::target::{Endpoints, Target};
 use crate::workload::{Choices, Operation, Workload};
 use anyhow::Context;
 use std::convert::Infallible;
@@ -45,13 +46,13 @@ impl Longest {
 /// Returns the maximum latency of a put, and of an fdatasync in `folder`, in milliseconds. A put's
 /// latency counts from its scheduled time, which avoids coordinated omission when a client is still
 /// waiting for its previous put.
-pub(crate) async fn soak(nodes: &Raftkv, folder: &Path, arguments: &Arguments) -> anyhow::Result<[f64; 2]> {
+pub(crate) async fn soak(nodes: &Members, folder: &Path, arguments: &Arguments) -> anyhow::Result<[f64; 2]> {
     let workload = Arc::new(Workload::new(arguments.keys, arguments.value_bytes));
     // This run is long enough to include the cost of RocksDB compactions.
     let sustained =
         Arguments { seconds: arguments.soak_seconds.min(COMPACTION_INTERVAL.as_secs()), ..arguments.clone() };
-    let half = rate(nodes, &workload, Operation::Put, CLIENTS, &sustained).await? / 2.0;
-    let connections = nodes.connect(Endpoints::Leader, arguments.connections_for(CLIENTS)).await?;
+    let half = rate::<RaftkvConnection>(nodes, &workload, Operation::Put, CLIENTS, &sustained).await? / 2.0;
+    let connections = nodes.connect::<RaftkvConnection>(Endpoints::Leader, arguments.connections_for(CLIENTS)).await?;
     establish(&connections, Operation::Put).await?;
     say(&format!("  {half:.0} puts per second for {} s\n", arguments.soak_seconds));
     let (began, count) = (Instant::now() + SETTLING, (half * arguments.soak_seconds as f64) as u64);

@@ -7,18 +7,18 @@ mod links;
 mod scrub;
 
 use crate::arguments::Arguments;
-use crate::etcd::{Etcd, EtcdSettings};
+use crate::etcd::{self, EtcdConnection, EtcdSettings};
 use crate::growth::Rates;
 use crate::members::Members;
 use crate::neighbours::{self, Trial};
-use crate::raftkv::Raftkv;
+use crate::raftkv::{Raftkv, RaftkvConnection};
 use crate::results::Store;
 use crate::scenarios::{Scenario, TIMEOUT, attempt_timeout, catch_up, failover, range, restart};
 use crate::scorecard::Goal::{AtLeast, AtMost};
 use crate::scorecard::Score;
 use crate::site::Site;
 use crate::soak::soak;
-use crate::target::{Cluster, Endpoints};
+use crate::target::Endpoints;
 use crate::traffic::{self, Traffic};
 use crate::workload::{Operation, Workload};
 use crate::{Programs, distance, growth, latency, say, testbed};
@@ -56,7 +56,9 @@ impl Stage<'_> {
 
     async fn measure(&self, scenario: Scenario, trials: &mut Vec<Trial>) -> anyhow::Result<Vec<Score>> {
         let arguments = self.arguments;
-        let rates = async |nodes, keys| self.raftkv(nodes, async |it| growth::rates(it, keys, arguments).await).await;
+        let rates = async |nodes, keys| {
+            self.raftkv(nodes, async |it| growth::rates::<RaftkvConnection>(&it.members, keys, arguments).await).await
+        };
         let of_rates = |name: &str, against, [puts, gets]: [f64; 2], ours: Rates, theirs: Rates| {
             vec![
                 Score::new(&format!("puts/s, {name}"), AtLeast(puts), ours.puts, theirs.puts).against(against),
@@ -65,8 +67,7 @@ impl Stage<'_> {
         };
         Ok(match scenario {
             Scenario::Range => {
-                let theirs = self.etcd(async |it| range(it).await).await?;
-                let ours = self.raftkv(3, async |it| range(it).await).await?;
+                let [ours, theirs] = self.both(async |it| range(it).await).await?;
                 vec![
                     Score::new("500 of 100,000 keys with the count, ms", AtMost(0.5), ours[1], theirs[1]),
                     Score::new("the first such range, ms", AtMost(0.5), ours[0], theirs[0]),
@@ -75,8 +76,7 @@ impl Stage<'_> {
             Scenario::Failover => self.failover().await?,
             Scenario::Restart => {
                 let attempt = attempt_timeout(arguments.conditions);
-                let theirs = self.etcd(async |it| restart(it, attempt).await).await?;
-                let ours = self.raftkv(3, async |it| restart(it, attempt).await).await?;
+                let [ours, theirs] = self.both(async |it| restart(it, attempt).await).await?;
                 vec![
                     Score::new("memory with a million keys, MiB", AtMost(0.25), ours[0], theirs[0]),
                     Score::new("restart with a million keys, ms", AtMost(0.25), ours[1], theirs[1]),
@@ -90,7 +90,8 @@ impl Stage<'_> {
                     Score::new("lag of followers with ten million keys, ms", AtMost(1.0), ours.lag_ms, LAG_MS_MAX);
                 scores.push(lag.against("the limit"));
                 if self.programs.etcd.is_some() {
-                    let theirs = self.etcd(async |it| growth::rates(it, MANY_KEYS, arguments).await).await?;
+                    let theirs =
+                        self.etcd(async |it| growth::rates::<EtcdConnection>(it, MANY_KEYS, arguments).await).await?;
                     scores.extend(of_rates("ten million keys in both stores", "etcd", [2.0, 2.0], ours, theirs));
                     let name = "peak memory with ten million keys, MiB";
                     scores.push(Score::new(name, AtMost(1.0 / 3.0), ours.memory_mib, theirs.memory_mib));
@@ -107,8 +108,11 @@ impl Stage<'_> {
             Scenario::Large => {
                 let (disk, workload) =
                     (growth::disk_rate(self.folder)?, Arc::new(Workload::new(arguments.keys, 1 << 20)));
-                let ours =
-                    self.raftkv(3, async |it| growth::rate(it, &workload, Operation::Put, 8, arguments).await).await?;
+                let ours = self
+                    .raftkv(3, async |it| {
+                        growth::rate::<RaftkvConnection>(&it.members, &workload, Operation::Put, 8, arguments).await
+                    })
+                    .await?;
                 vec![Score::new("puts/s of 1 MiB", AtLeast(0.3), ours, disk / 3.0).against("a third of the disk")]
             }
             Scenario::Distance => vec![self.distance().await?],
@@ -127,8 +131,7 @@ impl Stage<'_> {
                 Vec::new()
             }
             Scenario::CatchUp => {
-                let theirs = self.etcd(async |it| catch_up(it).await).await?;
-                let ours = self.raftkv(3, async |it| catch_up(it).await).await?;
+                let [ours, theirs] = self.both(async |it| catch_up(it).await).await?;
                 vec![Score::new("catching up on 32 MB after a restart, ms", AtMost(1.0), ours, theirs)]
             }
             Scenario::PacedPuts => self.paced_puts().await?,
@@ -139,7 +142,7 @@ impl Stage<'_> {
             Scenario::Audit => self.raftkv(3, async |it| audit::measure(it, arguments.seconds).await).await?,
             Scenario::Backup => self.raftkv(1, async |it| backup::measure(it, self.site, arguments.keys).await).await?,
             Scenario::Soak => {
-                let [ours, disk] = self.raftkv(3, async |it| soak(it, self.folder, arguments).await).await?;
+                let [ours, disk] = self.raftkv(3, async |it| soak(&it.members, self.folder, arguments).await).await?;
                 let name = format!("longest wait in {} s at half of peak, ms", arguments.soak_seconds);
                 let wait = Score::new(&name, AtMost(1.0), ours, disk + SOAK_MARGIN_MS);
                 let sync = Score::new("the disk's longest fdatasync meanwhile, ms", AtMost(1.0), disk, 100.0);
@@ -150,10 +153,10 @@ impl Stage<'_> {
 
     async fn failover(&self) -> anyhow::Result<Vec<Score>> {
         let attempt = attempt_timeout(self.arguments.conditions);
-        let theirs = self.etcd(async |it| at_follower(it, attempt).await).await?;
-        let over_grpc = self.raftkv(3, async |it| at_follower(it, attempt).await).await?;
+        let [over_grpc, theirs] = self.both(async |it| at_follower(it, attempt).await).await?;
         let own = async |it: &mut Raftkv| {
-            let writer = it.connect(Endpoints::Leader, 1).await?.remove(0);
+            let it = &mut it.members;
+            let writer = it.connect::<RaftkvConnection>(Endpoints::Leader, 1).await?.remove(0);
             self.site.beside(it.follower().await?, async || failover(it, writer, TIMEOUT).await).await
         };
         Ok(vec![
@@ -164,8 +167,7 @@ impl Stage<'_> {
 
     async fn latency(&self) -> anyhow::Result<Vec<Score>> {
         let seconds = self.arguments.seconds;
-        let theirs = self.etcd(async |it| latency::measure(it, seconds).await).await?;
-        let ours = self.raftkv(3, async |it| latency::measure(it, seconds).await).await?;
+        let [ours, theirs] = self.both(async |it| latency::measure(it, seconds).await).await?;
         Ok(latency::scores(&ours, &theirs))
     }
 
@@ -175,10 +177,10 @@ impl Stage<'_> {
         let stage = Stage { site: Site { is_on_testbed: true, ..self.site }, ..*self };
         let theirs = stage.etcd(async |it| distance::put(it, Command::new(etcdctl)).await).await?;
         let ours = async |it: &mut Raftkv| {
-            let tls = it.tls_files();
+            let tls = it.members.tls.clone().context("raftkv needs TLS")?;
             let mut client = Command::new(cli);
             client.arg("--ca").arg(tls.authority).arg("--cert").arg(tls.certificate).arg("--key").arg(tls.key);
-            distance::put(it, client).await
+            distance::put(&it.members, client).await
         };
         let ours = stage.raftkv(3, ours).await?;
         Ok(Score::new("one put from the CLI at 150 ms round trip, ms", AtMost(1.3), ours, theirs))
@@ -186,8 +188,7 @@ impl Stage<'_> {
 
     async fn traffic(&self, traffic: Traffic) -> anyhow::Result<Vec<Score>> {
         let load = traffic.load(self.arguments);
-        let theirs = self.etcd(async |it| load.run(it).await).await?;
-        let ours = self.raftkv(3, async |it| load.run(it).await).await?;
+        let [ours, theirs] = self.both(async |it| load.run(it).await).await?;
         Ok(traffic.scores(&ours, &theirs))
     }
 
@@ -198,7 +199,7 @@ impl Stage<'_> {
                 let (store, phases) = if is_etcd {
                     ("etcd", self.etcd(async |it| load.run(it).await).await?)
                 } else {
-                    ("raftkv", self.raftkv(3, async |it| load.run(it).await).await?)
+                    ("raftkv", self.raftkv(3, async |it| load.run(&it.members).await).await?)
                 };
                 say(&format!("  {store} with {nodes} nodes: p99 {:.1} ms\n", phases[0].report.p99_ms));
                 Ok(phases[0].report.p99_ms)
@@ -221,11 +222,15 @@ impl Stage<'_> {
                 let settings = neighbour.adapt(self.etcd_settings()?);
                 let store = if settings.tls { Store::EtcdTls } else { Store::Etcd };
                 record(
-                    self.etcd_with(settings, async |it| neighbours::run(it, store, neighbour, seconds).await).await?,
+                    self.etcd_with(settings, async |it| {
+                        neighbours::run::<EtcdConnection>(it, store, neighbour, seconds).await
+                    })
+                    .await?,
                 );
             }
             if self.programs.raftkv.is_some() {
-                record(self.raftkv(3, async |it| neighbours::run(it, Store::Raftkv, neighbour, seconds).await).await?);
+                let run = neighbours::run::<RaftkvConnection>;
+                record(self.raftkv(3, async |it| run(&mut it.members, Store::Raftkv, neighbour, seconds).await).await?);
             }
         }
         Ok(trials)
@@ -236,18 +241,24 @@ impl Stage<'_> {
         Ok(EtcdSettings { program, tls: false, request_bytes_max: None })
     }
 
-    async fn etcd<T>(&self, work: impl AsyncFnOnce(&mut Etcd) -> anyhow::Result<T>) -> anyhow::Result<T> {
+    /// Measures etcd and then raftkv through etcd's API, and returns the result of raftkv first.
+    async fn both<T>(&self, work: impl AsyncFn(&mut Members) -> anyhow::Result<T>) -> anyhow::Result<[T; 2]> {
+        let theirs = self.etcd(&work).await?;
+        Ok([self.raftkv(3, async |it| work(&mut it.members).await).await?, theirs])
+    }
+
+    async fn etcd<T>(&self, work: impl AsyncFnOnce(&mut Members) -> anyhow::Result<T>) -> anyhow::Result<T> {
         self.etcd_with(self.etcd_settings()?, work).await
     }
 
     async fn etcd_with<T>(
         &self,
         settings: EtcdSettings,
-        work: impl AsyncFnOnce(&mut Etcd) -> anyhow::Result<T>,
+        work: impl AsyncFnOnce(&mut Members) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let data = self.data()?;
         let site = self.site.for_etcd();
-        site.emulate(async || work(&mut Etcd::start(site, data.path(), &settings).await?).await).await.context("etcd")
+        site.emulate(async || work(&mut etcd::start(site, data.path(), &settings).await?).await).await.context("etcd")
     }
 
     async fn raftkv<T>(
@@ -267,7 +278,7 @@ impl Stage<'_> {
     }
 }
 
-async fn at_follower(members: &mut impl Members, attempt: Duration) -> anyhow::Result<f64> {
+async fn at_follower(members: &mut Members, attempt: Duration) -> anyhow::Result<f64> {
     let writer = members.open(members.follower().await?).await?;
     failover(members, writer, attempt).await
 }

@@ -64,35 +64,10 @@ impl Beside {
     }
 }
 
-/// Three running nodes of one store. Dropping the cluster kills them.
-pub(crate) trait Cluster {
-    /// A connection to this store.
-    type Target: Target;
-
-    fn members(&self) -> &impl Members;
-
-    fn members_mut(&mut self) -> &mut impl Members;
-
-    /// Opens one connection.
-    async fn dial(&self, address: SocketAddr) -> anyhow::Result<Self::Target>;
-
-    /// Opens this number of connections, to these addresses in turn.
-    async fn connect_to(&self, addresses: &[SocketAddr], connections: usize) -> anyhow::Result<Vec<Self::Target>> {
-        let mut opened = Vec::new();
-        for address in addresses.iter().cycle().take(connections) {
-            opened.push(self.dial(*address).await?);
-        }
-        Ok(opened)
-    }
-
-    /// Opens this number of connections, to these nodes in turn.
-    async fn connect(&self, endpoints: Endpoints, connections: usize) -> anyhow::Result<Vec<Self::Target>> {
-        let members = self.members();
-        self.connect_to(&endpoints.choose(members.addresses(), members.leader().await?), connections).await
-    }
-
-    /// Returns the process ID of each node.
-    fn process_ids(&self) -> Vec<u32>;
+/// One of the APIs through which a store is measured.
+pub(crate) trait Dial: Target {
+    /// Opens one connection to the member with this address.
+    async fn dial(members: &Members, address: SocketAddr) -> anyhow::Result<Self>;
 }
 
 /// Returns the version number that a program prints with `--version`.

@@ -1,18 +1,17 @@
 //! Starts one store, and measures its closed loop or its memory.
 
 use crate::arguments::Arguments;
-use crate::etcd::{Etcd, EtcdConnection, EtcdSettings};
+use crate::etcd::{self, EtcdConnection, EtcdSettings};
 use crate::generator::{self, Plan};
 use crate::members::Members;
-use crate::raftkv::Raftkv;
-use crate::raftkv_etcd::RaftkvEtcd;
-use crate::raftkv_http::RaftkvHttp;
+use crate::raftkv::{Raftkv, RaftkvConnection};
+use crate::raftkv_http::HttpConnection;
 use crate::results::{Cell, Results, Row, Store};
 use crate::site::Site;
-use crate::target::{Beside, Cluster, Endpoints};
+use crate::target::{Beside, Dial, Endpoints};
 use crate::workload::Workload;
 use crate::{Programs, memory, say};
-use anyhow::{Context, bail};
+use anyhow::Context;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,52 +33,32 @@ impl Turn<'_> {
     }
 
     async fn start_and_measure(&self, data: &Path, programs: &Programs, results: &mut Results) -> anyhow::Result<()> {
+        let program = if self.store.is_raftkv() { &programs.raftkv } else { &programs.etcd };
+        let program = program.clone().context("internal error: the binary was not located")?;
+        let members = if self.store.is_raftkv() {
+            Raftkv::start(self.site, data, &program).await?.members
+        } else {
+            let settings = EtcdSettings { program, tls: self.store == Store::EtcdTls, request_bytes_max: None };
+            etcd::start(self.site, data, &settings).await?
+        };
         let cells = &mut results.cells;
-        match (self.store, &programs.etcd, &programs.raftkv) {
-            (Store::Raftkv, _, Some(program)) => {
-                self.measure(Raftkv::start(self.site, data, program).await?, cells).await
-            }
-            (Store::RaftkvHttp, _, Some(program)) => {
-                let nodes = Raftkv::start(self.site, data, program).await?;
-                self.measure(RaftkvHttp(nodes), cells).await
-            }
-            (Store::RaftkvEtcd, _, Some(program)) => {
-                let nodes = Raftkv::start(self.site, data, program).await?;
-                if self.arguments.memory {
-                    return self.measure_memory(RaftkvEtcd(nodes), results).await;
-                }
-                self.measure(RaftkvEtcd(nodes), cells).await
-            }
-            (Store::Etcd | Store::EtcdTls, Some(program), _) => {
-                let settings = EtcdSettings {
-                    program: program.clone(),
-
-                    tls: self.store == Store::EtcdTls,
-                    request_bytes_max: None,
-                };
-                let nodes = Etcd::start(self.site, data, &settings).await?;
-                if self.arguments.memory {
-                    return self.measure_memory(nodes, results).await;
-                }
-                self.measure(nodes, cells).await
-            }
-            (store, _, _) => bail!("internal error: the binary of {} was not located", store.name()),
+        match self.store {
+            _ if self.arguments.memory => self.measure_memory(members, results).await,
+            Store::Raftkv => self.measure::<RaftkvConnection>(members, cells).await,
+            Store::RaftkvHttp => self.measure::<HttpConnection>(members, cells).await,
+            Store::RaftkvEtcd | Store::Etcd | Store::EtcdTls => self.measure::<EtcdConnection>(members, cells).await,
         }
     }
 
-    async fn measure_memory<C: Cluster<Target = EtcdConnection>>(
-        &self,
-        mut cluster: C,
-        results: &mut Results,
-    ) -> anyhow::Result<()> {
+    async fn measure_memory(&self, mut cluster: Members, results: &mut Results) -> anyhow::Result<()> {
         say(&format!("round {} of {}: {}\n", self.round, self.arguments.rounds, self.store.name()));
         let measured = memory::measure(&cluster, self.endpoints()).await;
-        cluster.members_mut().check_running()?;
+        cluster.check_running()?;
         results.memory.push((self.store, measured?));
-        cluster.members_mut().stop()
+        cluster.stop()
     }
 
-    async fn measure<C: Cluster>(&self, mut cluster: C, cells: &mut Vec<Cell>) -> anyhow::Result<()> {
+    async fn measure<T: Dial>(&self, mut cluster: Members, cells: &mut Vec<Cell>) -> anyhow::Result<()> {
         let processes = cluster.process_ids();
         say(&format!(
             "round {} of {}: {} runs as processes {processes:?}\n",
@@ -87,15 +66,15 @@ impl Turn<'_> {
             self.arguments.rounds,
             self.store.name()
         ));
-        let first = cluster.connect(self.endpoints(), 1).await?;
+        let first = cluster.connect::<T>(self.endpoints(), 1).await?;
         generator::preload(&first[0], self.workload).await?;
         drop(first);
         for &operation in &self.arguments.operations {
             for &clients in &self.arguments.clients {
                 for &beside in self.arguments.conditions.positions() {
                     let name = format!("{operation} with {clients} clients{}", Beside::suffix(beside));
-                    let outcome = self.measure_cell(&cluster, (operation, clients, beside)).await;
-                    cluster.members_mut().check_running()?;
+                    let outcome = self.measure_cell::<T>(&cluster, (operation, clients, beside)).await;
+                    cluster.check_running()?;
                     let cell = outcome.with_context(|| name.clone())?;
                     let p99_ms = cell.p99_us as f64 / 1e3;
                     say(&format!("  {name}: {:.0}/s, p99 {p99_ms:.2} ms\n", cell.operations_per_second));
@@ -103,10 +82,10 @@ impl Turn<'_> {
                 }
             }
         }
-        cluster.members_mut().stop()
+        cluster.stop()
     }
 
-    async fn measure_cell<C: Cluster>(&self, cluster: &C, row: Row) -> anyhow::Result<Cell> {
+    async fn measure_cell<T: Dial>(&self, cluster: &Members, row: Row) -> anyhow::Result<Cell> {
         let (operation, clients, beside) = row;
         let plan = Plan {
             operation,
@@ -115,21 +94,20 @@ impl Turn<'_> {
             measured: Duration::from_secs(self.arguments.seconds),
         };
         let count = self.arguments.connections_for(clients);
-        let run = async |connections: Vec<C::Target>| {
+        let run = async |connections: Vec<T>| {
             let measurement = generator::run(&connections, self.workload, plan, &cluster.process_ids()).await?;
             anyhow::Ok(Cell::new(self.round, self.store, row, count, &measurement))
         };
         let Some(beside) = beside else { return run(cluster.connect(self.endpoints(), count).await?).await };
-        let members = cluster.members();
-        let leader = members.leader().await?;
-        let node = if beside == Beside::Leader { leader } else { members.follower().await? };
-        let connections = cluster.connect_to(&[members.addresses()[node]], count).await?;
+        let leader = cluster.leader().await?;
+        let node = if beside == Beside::Leader { leader } else { cluster.follower().await? };
+        let connections = cluster.connect_to::<T>(&[cluster.addresses[node]], count).await?;
         let work = async || {
             generator::establish(&connections, operation).await?;
             run(connections).await
         };
         let cell = self.site.beside(node, work).await?;
-        members.check_leader(leader).await?;
+        cluster.check_leader(leader).await?;
         Ok(cell)
     }
 

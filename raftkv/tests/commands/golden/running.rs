@@ -2,17 +2,18 @@
 
 use super::transcript::{Transcript, quoted};
 use crate::common::DEADLINE;
-use rustix::process::{Pid, Signal, kill_process};
+use harness::Process;
+use rustix::process::Signal;
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{ChildStderr, Command, Output, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::time::{Duration, Instant};
 
 /// A command that is running.
 pub(crate) struct Running {
     line: String,
-    child: Child,
+    child: Process,
+    stderr: ChildStderr,
     /// Its output, line by line as it is printed.
     lines: Receiver<String>,
     stdout: String,
@@ -32,7 +33,14 @@ impl Running {
             }
         });
         let words: Vec<String> = arguments.iter().map(|argument| quoted(argument)).collect();
-        Running { line: format!("raftkv-cli {}", words.join(" ")), child, lines, stdout: String::new() }
+        let stderr = child.stderr.take().expect("it is piped");
+        Running {
+            line: format!("raftkv-cli {}", words.join(" ")),
+            child: child.into(),
+            stderr,
+            lines,
+            stdout: String::new(),
+        }
     }
 
     /// Returns the next line that the command prints.
@@ -45,7 +53,7 @@ impl Running {
 
     /// Sends SIGINT, as Ctrl-C does.
     pub(crate) fn interrupt(&self) {
-        kill_process(Pid::from_child(&self.child), Signal::INT).expect("it is our child");
+        self.child.signal(Signal::INT).expect("it is our child");
     }
 
     /// Whether the command handles SIGINT itself.
@@ -59,14 +67,7 @@ impl Running {
     /// Waits until the command has exited, and records it in the transcript.
     #[track_caller]
     pub(crate) fn write_down(mut self, transcript: &mut Transcript) {
-        let deadline = Instant::now() + DEADLINE;
-        let status = loop {
-            if let Some(status) = self.child.try_wait().expect("it is our child") {
-                break status;
-            }
-            assert!(Instant::now() < deadline, "{} does not end", self.line);
-            std::thread::sleep(Duration::from_millis(20));
-        };
+        let status = self.child.wait().unwrap();
         loop {
             match self.lines.recv_timeout(DEADLINE) {
                 Ok(line) => self.stdout.push_str(&line),
@@ -75,15 +76,7 @@ impl Running {
             }
         }
         let mut stderr = Vec::new();
-        self.child.stderr.take().expect("it is piped").read_to_end(&mut stderr).expect("it can be read");
+        self.stderr.read_to_end(&mut stderr).expect("it can be read");
         transcript.write(&self.line, "", &Output { status, stdout: self.stdout.clone().into_bytes(), stderr });
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // If the test has failed, the command may still be running.
-        let _ended = self.child.kill();
-        let _waited = self.child.wait();
     }
 }

@@ -31,9 +31,9 @@ pub(super) struct Role {
 }
 
 impl Cast {
-    pub(super) async fn new(members: &impl Members, store: Store, seconds: u64) -> anyhow::Result<Cast> {
-        let addresses = Endpoints::All.choose(members.addresses(), members.leader().await?);
-        Ok(Cast { addresses, tls: members.tls(), store, seconds })
+    pub(super) async fn new(members: &Members, store: Store, seconds: u64) -> anyhow::Result<Cast> {
+        let addresses = Endpoints::All.choose(&members.addresses, members.leader().await?);
+        Ok(Cast { addresses, tls: members.tls.clone(), store, seconds })
     }
 
     /// Starts a victim, and returns when it holds its lock and sends requests. Its next stage is the

@@ -1,7 +1,6 @@
 //! The scenario `backup`: saving, verifying and restoring the snapshot of one node.
 
 use crate::go_load::reset_peak_memory;
-use crate::members::Members;
 use crate::memory::status_number;
 use crate::raftkv::Raftkv;
 use crate::scenarios::{VALUE_BYTES, fill, milliseconds};
@@ -15,13 +14,13 @@ use std::time::Instant;
 const EXPORT: &str = "raftkv-cli export | cksum";
 
 pub(super) async fn measure(node: &mut Raftkv, site: Site<'_>, keys: u64) -> anyhow::Result<Vec<Score>> {
-    fill(node, &Workload::new(keys, VALUE_BYTES)).await?;
+    fill(&node.members, &Workload::new(keys, VALUE_BYTES)).await?;
     let exported = node.shell(EXPORT).await?;
     // The memory that is left over from the load would hide that of the backups.
-    node.stop()?;
-    node.processes()[0].start_again()?;
-    node.wait_for_leader().await?;
-    let process = node.processes()[0].id();
+    node.members.stop()?;
+    node.members.processes[0].start_again()?;
+    node.members.wait_for_leader().await?;
+    let process = node.members.processes[0].id();
     reset_peak_memory(process)?;
     let idle_kib = status_number(process, "VmRSS:")?;
 
@@ -32,9 +31,9 @@ pub(super) async fn measure(node: &mut Raftkv, site: Site<'_>, keys: u64) -> any
     costs.push(("backup", cost(node, "raftkv backup --to kept").await?));
     costs.push(("backup --keep", cost(node, "raftkv backup --to kept --keep 1").await?));
     let node_mib = status_number(process, "VmHWM:")?.saturating_sub(idle_kib) as f64 / 1024.0;
-    node.stop()?;
+    node.members.stop()?;
     node.shell("rm -r cluster kept").await?;
-    let restore = format!("raftkv restore saved --dir cluster --node n1={}", node.addresses()[0]);
+    let restore = format!("raftkv restore saved --dir cluster --node n1={}", node.members.addresses[0]);
     costs.push(("restore", cost(node, &restore).await?));
     node.start_nodes(site).await?;
     ensure!(node.shell(EXPORT).await? == exported, "the restored node has different keys");

@@ -1,7 +1,6 @@
 //! The scenarios that measure raftkv on imperfect or shared links.
 
 use super::Stage;
-use crate::members::Members;
 use crate::raftkv::Raftkv;
 use crate::raftkv_http::HttpConnection;
 use crate::say;
@@ -9,7 +8,7 @@ use crate::scenarios::milliseconds;
 use crate::scorecard::Goal::{AtLeast, AtMost};
 use crate::scorecard::Score;
 use crate::site::Site;
-use crate::target::Target;
+use crate::target::{Dial, Target};
 use harness::testbed::Injection;
 use serde_json::json;
 use std::time::Duration;
@@ -20,7 +19,9 @@ impl Stage<'_> {
     pub(super) async fn paced_puts(&self) -> anyhow::Result<Vec<Score>> {
         let measure = async |nodes: &mut Raftkv| {
             let mut scores = Vec::new();
-            for (node, name) in [(nodes.leader().await?, "the leader"), (nodes.follower().await?, "a follower")] {
+            for (node, name) in
+                [(nodes.members.leader().await?, "the leader"), (nodes.members.follower().await?, "a follower")]
+            {
                 let [p50, p99] = paced_puts(nodes, node, 500, self.arguments.seconds).await?;
                 let name = format!("p99 of paced puts at {name}, ms");
                 scores.push(Score::new(&name, AtMost(2.0), p99, p50).against("the median"));
@@ -66,7 +67,7 @@ impl Stage<'_> {
         for (size, writers) in [("16 kB", SMALL), ("8 MB", "--clients 3 --value 8000000 --prefix b/")] {
             let alone = self.raftkv(3, async |it| rate(it, writers).await).await?;
             let both = async |nodes: &mut Raftkv| {
-                let leader = nodes.leader().await?;
+                let leader = nodes.members.leader().await?;
                 tokio::try_join!(rate(nodes, writers), paced_puts(nodes, leader, 50, seconds + 1))
             };
             let (shared, [p50, p99]) = self.raftkv(3, both).await?;
@@ -91,7 +92,7 @@ impl Stage<'_> {
 /// Sends HTTP puts of 2 kB on a schedule. Returns the median and the p99 of the milliseconds from
 /// the scheduled start of a put to its response.
 async fn paced_puts(nodes: &Raftkv, node: usize, per_second: u64, seconds: u64) -> anyhow::Result<[f64; 2]> {
-    let connection = HttpConnection::open(nodes.addresses()[node], &nodes.tls_files()).await?;
+    let connection = HttpConnection::dial(&nodes.members, nodes.members.addresses[node]).await?;
     let began = Instant::now();
     let mut puts = JoinSet::new();
     for number in 0..per_second * seconds {

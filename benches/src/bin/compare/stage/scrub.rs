@@ -1,6 +1,5 @@
 //! The scenario `scrub`. No setting switches scrubbing off, so the baseline stops its threads with ptrace.
 
-use crate::members::Members;
 use crate::raftkv::Raftkv;
 use crate::say;
 use crate::scorecard::Goal::{AtLeast, AtMost};
@@ -16,10 +15,10 @@ const FILL_SECONDS: u64 = 62;
 /// Flushes and RocksDB compactions change the put rate within a second, so both halves of a pair must be much shorter.
 const SLICE: Duration = Duration::from_millis(50);
 
-pub(super) async fn measure(nodes: &mut Raftkv, seconds: u64) -> anyhow::Result<Vec<Score>> {
+pub(super) async fn measure(nodes: &Raftkv, seconds: u64) -> anyhow::Result<Vec<Score>> {
     nodes.bench(&format!("{WRITERS} {FILL_SECONDS}"), "operations").await?;
     let threads = scrub_threads(nodes)?;
-    let leader = nodes.open(nodes.leader().await?).await?;
+    let leader = nodes.members.open(nodes.members.leader().await?).await?;
     let revision = async || anyhow::Ok(leader.status().await?.header.context("the status has no header")?.revision);
     let rate = async || {
         let first = revision().await?;
@@ -55,10 +54,10 @@ pub(super) async fn measure(nodes: &mut Raftkv, seconds: u64) -> anyhow::Result<
     ])
 }
 
-fn scrub_threads(nodes: &mut Raftkv) -> anyhow::Result<Vec<Pid>> {
+fn scrub_threads(nodes: &Raftkv) -> anyhow::Result<Vec<Pid>> {
     let mut threads = Vec::new();
-    for node in nodes.processes() {
-        for task in fs::read_dir(format!("/proc/{}/task", node.id()))?.flatten() {
+    for node in nodes.members.process_ids() {
+        for task in fs::read_dir(format!("/proc/{node}/task"))?.flatten() {
             if fs::read_to_string(task.path().join("comm")).is_ok_and(|name| name.contains("scrub")) {
                 threads.extend(Pid::from_raw(task.file_name().to_string_lossy().parse()?));
             }
