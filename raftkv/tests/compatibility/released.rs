@@ -1,17 +1,19 @@
-//! Opens data directories of every format. Nothing may be lost, and new writes must work. The
-//! directories of formats 2 to 4 were written by version 0.1.0.
+//! Opens data directories of every format. Nothing may be lost, and new writes must work.
 //!
-//! For each format, `released/` holds the data directory and the configuration of a single node,
-//! and the output of its last `raftkv-cli export`.
+//! Each archive in `released/` holds the configuration and the data directory of one node, or of
+//! the nodes `n1` to `n3`. The file beside it is the output of `raftkv-cli export`.
+//! `docs/testing.md` describes how they were recorded.
 
-use crate::common::{Cluster, stderr};
+use crate::common::{Cluster, eventually, stderr};
 use raftkv::config::{Configuration, FILE_NAME};
+use rustix::process::Signal;
 use std::fs::{self, File};
 use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use storage::format::STATE_FORMAT;
 
-/// Larger than the contents of any archive: two log segments and little else.
+/// Larger than the contents of any archive: a few log segments and little else.
 const UNPACKED_BYTES_MAX: usize = 160 << 20;
 /// The log's segments are mostly zeros. Blocks of zeros are skipped when a file is written, so they
 /// take no disk space.
@@ -34,6 +36,7 @@ fn unpack(archive: &Path, into: &Path) {
         }
         let mut bytes = Vec::new();
         entry.read_to_end(&mut bytes).unwrap();
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
         let file = File::create(path).unwrap();
         file.set_len(bytes.len() as u64).unwrap();
         let blocks = bytes.chunks(BLOCK_BYTES).enumerate().filter(|(_, block)| **block != ZEROS[..block.len()]);
@@ -43,47 +46,131 @@ fn unpack(archive: &Path, into: &Path) {
     }
 }
 
-/// Unpacks the node of an archive, with new certificates and free ports.
-fn provision(name: &str) -> Cluster {
+/// Starts the nodes of an archive with new certificates and free ports, and waits for the newest
+/// format. The other files of the archive are in `archive` in the cluster's directory.
+async fn start(name: &str) -> Cluster {
     let unpacked = tempfile::Builder::new().prefix("raftkv-test-").tempdir().unwrap();
     unpack(&released(format!("{name}.tar.zst")), unpacked.path());
-    let text = fs::read_to_string(unpacked.path().join(FILE_NAME)).unwrap();
-    let settings: toml::Table = text.parse().unwrap();
-    let mut cluster = Cluster::provision_with(1, &["--cluster", settings["cluster"]["id"].as_str().unwrap()]);
-    let node = &mut cluster.nodes[0];
+    let names: &[&str] = if unpacked.path().join(FILE_NAME).exists() { &[""] } else { &["n1", "n2", "n3"] };
+    let read = |node: &str| fs::read_to_string(unpacked.path().join(node).join(FILE_NAME)).unwrap();
+    let settings: toml::Table = read(names[0]).parse().unwrap();
+    let arguments = ["--cluster", settings["cluster"]["id"].as_str().unwrap()];
+    let mut cluster = Cluster::provision_with(names.len().try_into().unwrap(), &arguments);
     let port = |address: &str| address.rsplit_once(':').unwrap().1.parse::<u16>().unwrap();
-    let before = port(settings["node"]["listen_client"].as_str().unwrap());
-    let after = port(node.client_address());
-    let text = (0..3).fold(text, |text, next| {
-        text.replace(&format!("127.0.0.1:{}\"", before + next), &format!("127.0.0.1:{}\"", after + next))
-    });
-    // The upgrade removes the limit with which the old format was recorded.
-    let text: String = text.split_inclusive('\n').filter(|line| !line.starts_with("format_max")).collect();
-    fs::write(node.folder.join(FILE_NAME), text).unwrap();
-    node.config = Configuration::load(&node.folder.join(FILE_NAME)).unwrap();
-    fs::remove_dir_all(node.data()).unwrap();
-    fs::rename(unpacked.path().join("data"), node.data()).unwrap();
+    let members = settings["cluster"]["members"].as_array().unwrap().iter().zip(&cluster.nodes);
+    let ports = members.map(|(old, new)| [old["client"].as_str().unwrap(), new.client_address()].map(port));
+    let ports: Vec<_> = ports.flat_map(|[old, new]| (old..old + 3).zip(new..)).collect();
+    for (name, node) in names.iter().zip(&mut cluster.nodes) {
+        let text =
+            ports.iter().fold(read(name), |text, (old, new)| text.replace(&format!(":{old}\""), &format!(":{new}\"")));
+        let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with("format_max")).collect();
+        fs::write(node.folder.join(FILE_NAME), lines.join("\n")).unwrap();
+        node.config = Configuration::load(&node.folder.join(FILE_NAME)).unwrap();
+        fs::remove_dir_all(node.data()).unwrap();
+        fs::rename(unpacked.path().join(name).join("data"), node.data()).unwrap();
+    }
+    fs::rename(unpacked.keep(), cluster.path("archive")).unwrap();
+    cluster.start_all().await;
+    assert_eq!(cluster.nodes[0].status().await.unwrap().format, STATE_FORMAT);
     cluster
 }
 
-/// Starts the node, which raises the format, and restarts it after a write.
-async fn opens_whole(name: &str) -> Cluster {
-    let mut cluster = provision(name);
-    cluster.start_all().await;
-    let exported = cluster.cli(&["export"]);
-    assert!(exported.status.success(), "{}\n{}", stderr(&exported), cluster.logs());
-    let kept = fs::read(released(format!("{name}.ndjson"))).unwrap();
-    assert!(exported.stdout == kept, "the export differs:\n{}", String::from_utf8_lossy(&exported.stdout));
-    cluster.client().put(("a new key", "a new value")).await.unwrap();
+#[track_caller]
+fn assert_export(cluster: &Cluster, options: &str, name: &str) {
+    let kept = fs::read_to_string(released(format!("{name}.ndjson"))).unwrap();
+    assert_eq!(cluster.sh(&format!("raftkv-cli export {options}")), kept.trim_end());
+}
 
+/// Checks the keys, and that a new write survives a restart.
+async fn opens_whole(name: &str) -> Cluster {
+    let mut cluster = start(name).await;
+    assert_export(&cluster, "", name);
+    cluster.client().put(("a new key", "a new value")).await.unwrap();
     assert!(cluster.nodes[0].stop().success(), "{}", cluster.logs());
     cluster.start_all().await;
     assert_eq!(cluster.client().get("a new key").await.unwrap().kv.unwrap().value, "a new value");
-    let exported = cluster.cli(&["export", "--prefix", "k/"]);
-    let kept: Vec<&[u8]> =
-        kept.split_inclusive(|byte| *byte == b'\n').filter(|line| line.starts_with(b"{\"key\":\"k/")).collect();
-    assert!(exported.stdout == kept.concat(), "the restart changed something");
+    cluster.sh("raftkv-cli del 'a new key'");
+    assert_export(&cluster, "", name);
     cluster
+}
+
+/// Starts the nodes that a release left behind when it was killed. The file `acknowledged` has the
+/// key, the revision and the value of each put that was acknowledged after the last compaction.
+async fn has_every_acknowledged_write(release: &str) -> Cluster {
+    let cluster = start(release).await;
+    assert_export(&cluster, "--prefix k/", release);
+    let client = cluster.client();
+    let acknowledged = fs::read_to_string(cluster.path("archive/acknowledged")).unwrap();
+    assert!(acknowledged.lines().count() > 30, "the archive is incomplete");
+    for line in acknowledged.lines() {
+        let [key, revision, value] = line.split('\t').collect::<Vec<_>>()[..] else { panic!("{line}") };
+        let revision = revision.parse().unwrap();
+        let found = client.get(client::Get::new(key.to_owned()).at_revision(revision)).await.unwrap().kv.unwrap();
+        assert!(found.mod_revision == revision && found.value == value, "{key} at revision {revision}");
+    }
+    cluster
+}
+
+/// The release has applied most of the log to the state of `n1`, and less to those of the other nodes.
+/// This version applies the rest, and the whole log at a new member.
+async fn members_agree_and_accept_a_new_member(release: &str) {
+    let mut cluster = has_every_acknowledged_write(release).await;
+    cluster.grow("n4").await;
+    assert_eq!(cluster.sh("raftkv-cli lease revoke 400 >&2; raftkv-cli scan --prefix k/4/leased"), "");
+    cluster.until("raftkv-cli leader transfer n2").await;
+    let statuses = cluster.settled().await;
+    for status in &statuses {
+        assert_eq!(status.state_hash, statuses[0].state_hash, "{}", cluster.logs());
+        assert_eq!(status.log_first, 1, "{} has received a snapshot instead of the log", status.name);
+    }
+
+    // The state hash does not depend on where a superseded value or a session's response is stored.
+    // The hash of all rows does, but needs nodes that have stopped at the same entry.
+    let inspect = |cluster: &Cluster, name: &str| -> serde_json::Value {
+        serde_json::from_str(&cluster.sh(&format!("raftkv inspect state --dir out/{name} --hash -o json"))).unwrap()
+    };
+    let cluster = &tokio::sync::Mutex::new(cluster);
+    let [old, new] = eventually("two members to stop at the same entry", async || {
+        let mut cluster = cluster.lock().await;
+        cluster.settled().await;
+        for node in [0, 3] {
+            cluster.nodes[node].signal(Signal::TERM);
+        }
+        let states = [(0, "n1"), (3, "n4")].map(|(node, name)| {
+            assert!(cluster.nodes[node].wait().success());
+            let state = inspect(&cluster, name);
+            cluster.nodes[node].start();
+            state
+        });
+        (states[0]["applied_index"] == states[1]["applied_index"]).then_some(states)
+    })
+    .await;
+    assert_eq!(old["content_hash"].as_str().unwrap(), new["content_hash"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_killed_cluster_of_0_1_0_agrees_and_accepts_a_new_member() {
+    members_agree_and_accept_a_new_member("0.1.0").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_killed_cluster_of_0_2_0_agrees_and_accepts_a_new_member() {
+    members_agree_and_accept_a_new_member("0.2.0").await;
+}
+
+/// The node was restored in format 7, and everything since then is only in its log. A transaction that
+/// read a revision which the restore had abandoned wrote `k/read-abandoned-in-7`. Format 8 refused it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_killed_node_of_0_3_0_opens_whole() {
+    has_every_acknowledged_write("0.3.0").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_continuous_backup_of_0_3_0_restores() {
+    let cluster = Cluster::provision(1);
+    unpack(&released("continuous-backup-0.3.0.tar.zst".to_owned()), cluster.folder.path());
+    cluster.sh("raftkv catalog backups --verify");
+    assert_export(&cluster.restored("backups --trust-clock", 1).await, "", "continuous-backup-0.3.0");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -114,12 +201,8 @@ async fn data_of_format_5_opens_whole() {
 /// This state was migrated from etcd at revision 23, and has an alarm.
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_format_6_opens_whole() {
-    let mut cluster = provision("format-6");
-    cluster.start_all().await;
-    assert!(
-        cluster.sh("raftkv-cli export").trim()
-            == fs::read_to_string(released("format-6.ndjson".to_owned())).unwrap().trim()
-    );
+    let cluster = start("format-6").await;
+    assert_export(&cluster, "", "format-6");
     cluster.says("raftkv-cli put k v", 5, "the alarm NOSPACE was raised");
     cluster.says("raftkv-cli watch --prefix k/ --from-rev 23", 1, "compacted");
 }
@@ -127,12 +210,8 @@ async fn data_of_format_6_opens_whole() {
 /// A cut-over has opened this state at revision 9, and etcd was never seen to stop.
 #[tokio::test(flavor = "multi_thread")]
 async fn data_of_format_7_opens_whole() {
-    let mut cluster = provision("format-7");
-    cluster.start_all().await;
-    assert_eq!(
-        cluster.sh("raftkv-cli export").trim(),
-        fs::read_to_string(released("format-7.ndjson".to_owned())).unwrap().trim()
-    );
+    let cluster = start("format-7").await;
+    assert_export(&cluster, "", "format-7");
     cluster.says("raftkv-cli status", 0, "the leases that were migrated do not expire");
     // The deletion of this user is only in the log.
     cluster.sh("raftkv-cli cert clients -o json | grep 'gone.*revoked'");
@@ -218,6 +297,9 @@ async fn a_continuous_backup_without_an_identity_restores_to_its_end_and_to_a_ti
     unpack(&released("continuous-backup.tar.zst".to_owned()), cluster.folder.path());
     cluster.sh("raftkv catalog backups --verify | grep 'revisions 2 to 4$'");
     for (selection, color) in [("", "blue"), ("--at 2027-01-03T09:07:56Z", "green"), ("--rev 2", "red")] {
-        assert_eq!(cluster.restored(&format!("backups {selection}"), 1).await.sh("raftkv-cli get color"), color);
+        assert_eq!(
+            cluster.restored(&format!("backups --trust-clock {selection}"), 1).await.sh("raftkv-cli get color"),
+            color
+        );
     }
 }
