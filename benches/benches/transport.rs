@@ -64,7 +64,7 @@ async fn calls(authority: &Authority, connections: usize, in_flight: usize, dura
                 let value = Bytes::from(vec![1; VALUE_BYTES]);
                 while Instant::now() < end {
                     let put = wire::PutRequest { key: "key".into(), value: value.clone(), ..Default::default() };
-                    connection.call(Request::Put(put)).await.unwrap();
+                    connection.call(Request::Put(put), None, std::future::pending()).await.unwrap();
                     done.fetch_add(1, Ordering::Relaxed);
                 }
             }));

@@ -667,7 +667,7 @@ async fn call(
             return Err(Failure::Excess(excess));
         }
     }
-    match connected.connection.call_by_reference(request, given_up).await {
+    match connected.connection.call(request, None, given_up).await {
         Ok(Response::Error(error)) if matches!(request, Request::Compact(_)) && error.message == GIVEN_UP => {
             Err(Failure::Node(wire::Error { code: wire::ErrorCode::OutcomeUnknown.into(), ..error }))
         }

@@ -15,7 +15,9 @@ mod revocations;
 
 pub use client::activity::{Activity, InProgress};
 pub use client::admin::{AdminError, AdminReply};
-pub use client::connection::{CALLS_MAX, ClientConnection, REPLY_BYTES_MAX, ScanError, ScanStream};
+pub use client::codec::OnBehalf;
+pub use client::connection::connect::ConnectOptions;
+pub use client::connection::{CALLS_MAX, ClientConnection, REPLY_BYTES_MAX, ScanError, ScanStream, after};
 pub use client::counting::count_transaction_parts;
 pub use client::enrolment::{EnrolError, enrol};
 pub use client::listener::{

@@ -5,7 +5,9 @@ use pki::Identity;
 use protocol::proto::client::{self as wire, ErrorCode};
 use protocol::{CallError, Response};
 use raft::NodeId;
-use raftkv_transport::{AnswerClosed, ClientConnection, ClientLimits, ScanError, WatchError, WatchStream};
+use raftkv_transport::{
+    AnswerClosed, ClientConnection, ClientLimits, ConnectOptions, OnBehalf, ScanError, WatchError, WatchStream, after,
+};
 use rustls::NamedGroup;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -34,7 +36,7 @@ async fn ten_thousand_pipelined_requests_each_get_their_own_answer() {
     let calls: Vec<_> = (0..10_000usize)
         .map(|number| {
             let connection = connection.clone();
-            tokio::spawn(async move { (number, connection.call(put("k", number % 700)).await) })
+            tokio::spawn(async move { (number, connection.call(put("k", number % 700), None, after(DEADLINE)).await) })
         })
         .collect();
     for call in calls {
@@ -63,14 +65,19 @@ async fn a_request_that_goes_with_the_hello_is_sent_once_and_answers_the_first_e
     let authority = crate::common::authority("main");
     let (_listener, address, service) = listener(&node(&authority, 1), ClientLimits::default());
     let (credentials, early) = (client(&authority, "admin"), get("keep"));
-    let (connection, _) =
-        ClientConnection::connect_and_send(&address, &credentials, DEADLINE, Some(&early)).await.unwrap();
+    let (connection, _) = ClientConnection::connect(
+        &address,
+        &credentials,
+        ConnectOptions { wants_forwarding: true, early: Some(&early), ..DEADLINE.into() },
+    )
+    .await
+    .unwrap();
     until("the request has arrived", || service.kept.lock().unwrap().len() == 1).await;
-    assert!(matches!(connection.call_within(get("other"), DEADLINE).await, Ok(Response::Get(_))));
+    assert!(matches!(connection.call(get("other"), None, after(DEADLINE)).await, Ok(Response::Get(_))));
 
     let reply = Response::Get(wire::GetReply::default());
     service.kept.lock().unwrap().remove(0).answer(reply.clone());
-    assert_eq!(connection.call_within(early, DEADLINE).await.unwrap(), reply);
+    assert_eq!(connection.call(early, None, after(DEADLINE)).await.unwrap(), reply);
     assert!(service.kept.lock().unwrap().is_empty());
 }
 
@@ -79,10 +86,16 @@ async fn only_a_member_passes_on_requests_of_users() {
     let authority = crate::common::authority("main");
     let (_listener, address, _) = listener(&node(&authority, 1), ClientLimits::default());
     let (member, _) = ClientConnection::connect(&address, &node(&authority, 2), DEADLINE).await.unwrap();
-    let Response::Get(reply) = member.call_of_user("ann", get("k"), DEADLINE).await.unwrap() else { panic!("no get") };
+    let Response::Get(reply) =
+        member.call(get("k"), Some(&OnBehalf { user: Some("ann"), caller: None }), after(DEADLINE)).await.unwrap()
+    else {
+        panic!("no get")
+    };
     assert_eq!(reply.kv.unwrap().value, "ann");
     let (client, _) = ClientConnection::connect(&address, &client(&authority, "bob"), DEADLINE).await.unwrap();
-    let refused = error_of(client.call_of_user("ann", get("k"), DEADLINE).await.unwrap());
+    let refused = error_of(
+        client.call(get("k"), Some(&OnBehalf { user: Some("ann"), caller: None }), after(DEADLINE)).await.unwrap(),
+    );
     assert_eq!(refused.code(), ErrorCode::Permission);
 }
 
@@ -90,7 +103,7 @@ async fn only_a_member_passes_on_requests_of_users() {
 async fn a_connection_is_idle_without_requests_and_an_eviction_lets_its_last_request_finish() {
     let (_listener, connection, service) = connected(ClientLimits::default()).await;
     let activity = service.activities.lock().unwrap()[0].clone();
-    connection.call(get("other")).await.unwrap();
+    connection.call(get("other"), None, after(DEADLINE)).await.unwrap();
     until("the connection is idle", || activity.idle_since().is_some()).await;
     let evict = async {
         until("the request is kept", || service.kept.lock().unwrap().len() == 1).await;
@@ -98,9 +111,14 @@ async fn a_connection_is_idle_without_requests_and_an_eviction_lets_its_last_req
         activity.evict();
         service.kept.lock().unwrap().remove(0).answer(Response::Put(wire::PutReply::default()));
     };
-    assert!(matches!(tokio::join!(connection.call(put("keep", 1)), evict).0, Ok(Response::Put(_))));
+    assert!(matches!(
+        tokio::join!(connection.call(put("keep", 1), None, after(DEADLINE)), evict).0,
+        Ok(Response::Put(_))
+    ));
     until("the connection is closed", || connection.is_closed()).await;
-    let Err(CallError::NotSent { cause }) = connection.call(put("k", 1)).await else { panic!("it was sent") };
+    let Err(CallError::NotSent { cause }) = connection.call(put("k", 1), None, after(DEADLINE)).await else {
+        panic!("it was sent")
+    };
     assert!(cause.contains("too many connections"), "{cause}");
 }
 
@@ -110,10 +128,13 @@ async fn answers_come_in_any_order() {
     let connection = Arc::new(connection);
     let kept = tokio::spawn({
         let connection = connection.clone();
-        async move { connection.call(put("keep", 1)).await }
+        async move { connection.call(put("keep", 1), None, after(DEADLINE)).await }
     });
     until("the first request is kept", || service.kept.lock().unwrap().len() == 1).await;
-    assert!(matches!(connection.call(get("other")).await, Ok(Response::Get(_))), "a later request is answered first");
+    assert!(
+        matches!(connection.call(get("other"), None, after(DEADLINE)).await, Ok(Response::Get(_))),
+        "a later request is answered first"
+    );
     let responder = service.kept.lock().unwrap().pop().unwrap();
     std::thread::spawn(move || responder.answer(Response::Put(wire::PutReply::default()))).join().unwrap();
     assert!(matches!(kept.await.unwrap(), Ok(Response::Put(_))));
@@ -122,17 +143,26 @@ async fn answers_come_in_any_order() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dropped_responder_answers_and_never_claims_a_write_failed() {
     let (_listener, connection, _) = connected(ClientLimits::default()).await;
-    assert_eq!(error_of(connection.call(put("drop", 1)).await.unwrap()).code(), ErrorCode::OutcomeUnknown);
-    assert_eq!(error_of(connection.call(get("drop")).await.unwrap()).code(), ErrorCode::Unavailable);
+    assert_eq!(
+        error_of(connection.call(put("drop", 1), None, after(DEADLINE)).await.unwrap()).code(),
+        ErrorCode::OutcomeUnknown
+    );
+    assert_eq!(
+        error_of(connection.call(get("drop"), None, after(DEADLINE)).await.unwrap()).code(),
+        ErrorCode::Unavailable
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_oversized_request_is_refused_and_its_neighbours_are_not() {
     let limits = ClientLimits { key_bytes_max: 100, value_bytes_max: 10_000, ..ClientLimits::default() };
     let (_listener, connection, _) = connected(limits).await;
-    let (before, large, after) =
-        tokio::join!(connection.call(put("a", 5)), connection.call(put("b", 5_000_000)), connection.call(put("c", 6)),);
-    assert!(matches!(before, Ok(Response::Put(_))) && matches!(after, Ok(Response::Put(_))));
+    let (before, large, later) = tokio::join!(
+        connection.call(put("a", 5), None, after(DEADLINE)),
+        connection.call(put("b", 5_000_000), None, after(DEADLINE)),
+        connection.call(put("c", 6), None, after(DEADLINE)),
+    );
+    assert!(matches!(before, Ok(Response::Put(_))) && matches!(later, Ok(Response::Put(_))));
     let error = error_of(large.unwrap());
     assert_eq!((error.code(), error.limit), (ErrorCode::TooLarge, 10_000));
     assert!(error.message.contains("10000"), "{}", error.message);
@@ -141,7 +171,9 @@ async fn an_oversized_request_is_refused_and_its_neighbours_are_not() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn values_of_the_largest_size_travel_both_ways() {
     let (_listener, connection, _) = connected(ClientLimits::default()).await;
-    let Ok(Response::Put(reply)) = connection.call(put("k", 8 << 20)).await else { panic!("it is within the limit") };
+    let Ok(Response::Put(reply)) = connection.call(put("k", 8 << 20), None, after(DEADLINE)).await else {
+        panic!("it is within the limit")
+    };
     assert_eq!(reply.header.unwrap().revision, 8 << 20);
 }
 
@@ -153,7 +185,7 @@ async fn requests_in_flight_are_bounded_by_not_reading_on() {
     let calls: Vec<_> = (0..10)
         .map(|_| {
             let connection = connection.clone();
-            tokio::spawn(async move { connection.call(get("keep")).await })
+            tokio::spawn(async move { connection.call(get("keep"), None, after(DEADLINE)).await })
         })
         .collect();
     for answered in 0..10 {
@@ -179,7 +211,7 @@ async fn waiting_answers_are_bounded() {
     let requests = [get("keep"), get("keep"), put("keep", 1), put("keep", 1), put("keep", 1)];
     for (number, request) in requests.into_iter().enumerate() {
         let connection = connection.clone();
-        calls.push(tokio::spawn(async move { connection.call(request).await }));
+        calls.push(tokio::spawn(async move { connection.call(request, None, after(DEADLINE)).await }));
         until("the request has arrived", || service.kept.lock().unwrap().len() > number).await;
     }
     let long = || {
@@ -210,7 +242,7 @@ async fn when_a_node_stops_pending_calls_are_unknown_and_later_ones_are_not_sent
     let connection = Arc::new(connection);
     let call = tokio::spawn({
         let connection = connection.clone();
-        async move { connection.call(put("keep", 1)).await }
+        async move { connection.call(put("keep", 1), None, after(DEADLINE)).await }
     });
     until("the request has arrived", || service.kept.lock().unwrap().len() == 1).await;
     listener.close().await;
@@ -219,7 +251,7 @@ async fn when_a_node_stops_pending_calls_are_unknown_and_later_ones_are_not_sent
         matches!(&outcome, Err(CallError::OutcomeUnknown { cause }) if cause.contains("shutting down")),
         "{outcome:?}"
     );
-    let outcome = connection.call(put("k", 1)).await;
+    let outcome = connection.call(put("k", 1), None, after(DEADLINE)).await;
     assert!(matches!(&outcome, Err(CallError::NotSent { .. })), "{outcome:?}");
     assert!(connection.is_closed());
 }
@@ -233,16 +265,16 @@ async fn what_did_not_leave_in_time_is_withdrawn_and_what_did_is_in_doubt() {
     let connection = Arc::new(connection);
     let kept = tokio::spawn({
         let connection = connection.clone();
-        async move { connection.call(get("keep")).await }
+        async move { connection.call(get("keep"), None, after(DEADLINE)).await }
     });
     until("the first request has arrived", || service.kept.lock().unwrap().len() == 1).await;
     // On a busy machine, encoding the two large requests takes much of this timeout.
     let timeout = Duration::from_secs(3);
     let (leaving, behind, further_behind) = tokio::join!(
-        connection.call_within(put("k", 8 << 20), timeout),
-        connection.call_within(put("keep", 8 << 20), timeout),
+        connection.call(put("k", 8 << 20), None, after(timeout)),
+        connection.call(put("keep", 8 << 20), None, after(timeout)),
         // This call is dropped, as if its caller had been cancelled.
-        tokio::time::timeout(timeout, connection.call(put("keep", 100))),
+        tokio::time::timeout(timeout, connection.call(put("keep", 100), None, after(DEADLINE))),
     );
     assert_eq!(leaving, Err(CallError::NoAnswer { after: timeout }));
     assert!(matches!(&behind, Err(CallError::NotSent { cause }) if cause.contains("3000 ms")), "{behind:?}");
@@ -250,7 +282,9 @@ async fn what_did_not_leave_in_time_is_withdrawn_and_what_did_is_in_doubt() {
     assert!(!connection.is_closed());
     service.kept.lock().unwrap().pop().unwrap().answer(Response::Get(wire::GetReply::default()));
     assert!(matches!(kept.await.unwrap(), Ok(Response::Get(_))));
-    let Ok(Response::Put(reply)) = connection.call(put("k", 5)).await else { panic!("the connection is well") };
+    let Ok(Response::Put(reply)) = connection.call(put("k", 5), None, after(DEADLINE)).await else {
+        panic!("the connection is well")
+    };
     assert_eq!(reply.header.unwrap().revision, 5);
     assert!(service.kept.lock().unwrap().is_empty(), "what was withdrawn has arrived");
 }
@@ -263,13 +297,15 @@ async fn calls_without_room_time_out_as_not_sent_and_the_connection_still_works(
     let connection = Arc::new(connection);
     let kept = tokio::spawn({
         let connection = connection.clone();
-        async move { connection.call(get("keep")).await }
+        async move { connection.call(get("keep"), None, after(DEADLINE)).await }
     });
     until("the first request has arrived", || service.kept.lock().unwrap().len() == 1).await;
     let calls: Vec<_> = (0..20)
         .map(|_| {
             let connection = connection.clone();
-            tokio::spawn(async move { connection.call_within(put("k", 8 << 20), Duration::from_millis(300)).await })
+            tokio::spawn(
+                async move { connection.call(put("k", 8 << 20), None, after(Duration::from_millis(300))).await },
+            )
         })
         .collect();
     let mut in_doubt = 0;
@@ -284,7 +320,7 @@ async fn calls_without_room_time_out_as_not_sent_and_the_connection_still_works(
     service.kept.lock().unwrap().pop().unwrap().answer(Response::Get(wire::GetReply::default()));
     assert!(matches!(kept.await.unwrap(), Ok(Response::Get(_))));
     for _ in 0..6 {
-        assert!(matches!(connection.call(put("k", 8 << 20)).await, Ok(Response::Put(_))));
+        assert!(matches!(connection.call(put("k", 8 << 20), None, after(DEADLINE)).await, Ok(Response::Put(_))));
     }
 }
 
@@ -305,7 +341,7 @@ async fn scans_are_streamed_end_and_fail_visibly() {
     assert!(matches!(broken.next().await, Err(ScanError::Broken { .. })));
     // A scan that nobody reads does not block other requests.
     let _unread = connection.scan(&wire::ScanRequest { limit: 1000, ..Default::default() }).await.unwrap();
-    assert!(matches!(connection.call(put("k", 1)).await, Ok(Response::Put(_))));
+    assert!(matches!(connection.call(put("k", 1), None, after(DEADLINE)).await, Ok(Response::Put(_))));
 }
 
 async fn watch_from(connection: &ClientConnection, revision: u64) -> WatchStream {
@@ -345,7 +381,7 @@ async fn an_unread_watch_does_not_block_others_on_its_connection() {
     // From here on nobody reads this stream either, and two such streams fill the connection's
     // window.
     drop(read);
-    assert!(matches!(connection.call(put("k", 1)).await, Ok(Response::Put(_))));
+    assert!(matches!(connection.call(put("k", 1), None, after(DEADLINE)).await, Ok(Response::Put(_))));
 }
 
 /// A watch with only one reply.

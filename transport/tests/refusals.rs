@@ -10,7 +10,7 @@ use protocol::proto::client::{self as wire, ErrorCode};
 use raft::NodeId;
 use raftkv_transport::{
     ClientConnection, ClientLimits, ConnectError, CredentialPaths, Credentials, Inbound, PeerConfig, PeerLimits,
-    PeerLinks, RefusalCode,
+    PeerLinks, RefusalCode, after,
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -415,7 +415,7 @@ async fn handshakes_that_never_finish_do_not_hold_the_listener() {
     }
     let (connection, _) =
         ClientConnection::connect(&address, &client(&authority, "admin"), Duration::from_secs(2)).await.unwrap();
-    connection.call(crate::common::put("k", 10)).await.unwrap();
+    connection.call(crate::common::put("k", 10), None, after(DEADLINE)).await.unwrap();
     assert_eq!(half_open.len(), 600);
 }
 

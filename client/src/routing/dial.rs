@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
-use transport::{ClientConnection, ConnectError, Credentials};
+use transport::{ClientConnection, ConnectError, ConnectOptions, Credentials};
 
 /// How long a direct dial may take before a relay is tried too. It leaves time for TCP in a LAN.
 const RELAY_AFTER: Duration = Duration::from_millis(200);
@@ -30,7 +30,8 @@ impl Dial<'_> {
     pub(crate) async fn connect(&self, address: &str) -> Result<Connected, ConnectError> {
         let end = Instant::now() + self.timeout;
         let mut direct = pin!(async {
-            let dialled = ClientConnection::connect_and_send(address, self.credentials, self.timeout, self.early);
+            let options = ConnectOptions { wants_forwarding: true, early: self.early, ..self.timeout.into() };
+            let dialled = ClientConnection::connect(address, self.credentials, options);
             Ok(connected(address, dialled.await?, None))
         });
         let outcome = match timeout(RELAY_AFTER, &mut direct).await {
@@ -61,7 +62,8 @@ impl Dial<'_> {
 
     async fn through(&self, relay: Arc<Connected>, address: &str, end: Instant) -> Result<Connected, ConnectError> {
         let remaining = end.saturating_duration_since(Instant::now());
-        let dialled = relay.connection.connect_through(address, self.credentials, remaining).await?;
+        let options = ConnectOptions { relay: Some(&relay.connection), ..remaining.into() };
+        let dialled = ClientConnection::connect(address, self.credentials, options).await?;
         Ok(connected(address, dialled, Some(relay)))
     }
 }

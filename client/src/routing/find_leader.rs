@@ -20,6 +20,7 @@ use protocol::{CallError, Request, Response};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
+use transport::after;
 
 /// How long a node may delay its response.
 const DELAY_MAX: Duration = Duration::from_secs(1);
@@ -76,7 +77,7 @@ impl Client {
         let connected = self.connection_to(&endpoint, RESPONSE_TIMEOUT).await.ok()?;
         let wait_ms = u64::try_from(DELAY_MAX.as_millis()).expect("DELAY_MAX in milliseconds fits in a u64");
         let request = Request::Status(wire::StatusRequest { wait_ms, term });
-        match connected.connection.call_within(request, DELAY_MAX + RESPONSE_TIMEOUT).await {
+        match connected.connection.call(request, None, after(DELAY_MAX + RESPONSE_TIMEOUT)).await {
             Ok(Response::Status(status)) => Some(status),
             Ok(_) | Err(CallError::TooLarge { .. }) => None,
             Err(CallError::NotSent { .. } | CallError::OutcomeUnknown { .. } | CallError::NoAnswer { .. }) => {

@@ -13,6 +13,7 @@ use std::io::Write as _;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use transport::after;
 
 const WRITERS: u64 = 8;
 
@@ -37,7 +38,10 @@ async fn a_shell_writes_in_one_session_and_closes_it() {
     let connection = cluster.connection(0).await;
     let open = async || {
         let asked = Request::SessionOpen(wire::SessionOpenRequest { ttl_ms: 0 });
-        let Ok(Response::SessionOpen(reply)) = connection.call(asked).await else { return None };
+        let Ok(Response::SessionOpen(reply)) = connection.call(asked, None, after(crate::common::DEADLINE)).await
+        else {
+            return None;
+        };
         Some(reply.session)
     };
     let before = eventually("the cluster to know sessions", open).await;
@@ -49,7 +53,9 @@ async fn a_shell_writes_in_one_session_and_closes_it() {
     assert_eq!(open().await, Some(before + 2), "one of the shell, and this one");
     let session = Some(wire::SessionCall { session: before + 1, sequence: 1_000, oldest: 1_000 });
     let asked = Request::Put(wire::PutRequest { key: "k".into(), session, ..wire::PutRequest::default() });
-    let Response::Error(refused) = connection.call(asked).await.unwrap() else { panic!("it is open") };
+    let Response::Error(refused) = connection.call(asked, None, after(crate::common::DEADLINE)).await.unwrap() else {
+        panic!("it is open")
+    };
     assert_eq!(refused.code(), wire::ErrorCode::SessionUnknown);
 }
 

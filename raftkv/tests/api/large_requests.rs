@@ -7,6 +7,7 @@ use etcd_api::etcdserverpb::kv_client::KvClient;
 use etcd_api::etcdserverpb::{RequestOp, TxnRequest};
 use protocol::proto::client as wire;
 use protocol::{Request, Response};
+use transport::after;
 
 /// Covers the noise of the allocator and the buffers of a connection.
 const SLACK_BYTES: usize = 24 << 20;
@@ -62,7 +63,9 @@ async fn too_many_operations_are_refused_before_they_are_decoded() {
         }),
     ] {
         assert_bounded(&cluster, 2 * COUNT, async {
-            let Ok(Response::Error(error)) = cluster.connection(0).await.call(sent).await else {
+            let Ok(Response::Error(error)) =
+                cluster.connection(0).await.call(sent, None, after(crate::common::DEADLINE)).await
+            else {
                 panic!("it is accepted")
             };
             assert_eq!(error.code(), wire::ErrorCode::TooLarge);

@@ -8,7 +8,7 @@ use crate::common::{Cluster, DEADLINE};
 use protocol::proto::client as wire;
 use protocol::{Request, Response};
 use std::time::{Duration, Instant};
-use transport::ClientConnection;
+use transport::{ClientConnection, ConnectOptions, after};
 use wire::ErrorCode;
 use wire::operation::Kind;
 
@@ -17,7 +17,7 @@ async fn ask(cluster: &mut Cluster, request: Request) -> Response {
     let deadline = Instant::now() + DEADLINE;
     loop {
         let leader = cluster.agreed_leader().await;
-        let response = cluster.connection(leader).await.call(request.clone()).await.unwrap();
+        let response = cluster.connection(leader).await.call(request.clone(), None, after(DEADLINE)).await.unwrap();
         let Response::Error(error) = &response else { return response };
         if !matches!(error.code(), ErrorCode::Unavailable | ErrorCode::NotLeader) {
             return response;
@@ -200,7 +200,7 @@ async fn gets_that_arrive_together_keep_their_own_keys_levels_and_errors() {
         let (name, is_stale) = (["a", "b", ""][number % 3], number % 7 < 4);
         let level = if is_stale { wire::ReadLevel::Stale } else { wire::ReadLevel::Linearizable }.into();
         let request = wire::GetRequest { key: name.into(), level, ..wire::GetRequest::default() };
-        let response = connection.call(Request::Get(request)).await.unwrap();
+        let response = connection.call(Request::Get(request), None, after(DEADLINE)).await.unwrap();
         let value = if let Response::Get(reply) = response { Some(reply.kv.unwrap().value) } else { None };
         assert_eq!(value, (is_stale && !name.is_empty()).then(|| name.into()), "get {number}");
     });
@@ -222,10 +222,16 @@ async fn a_follower_forwards_writes_in_a_session_only_for_a_client_that_asks_for
     loop {
         let follower = (cluster.agreed_leader().await + 1) % 3;
         let (address, credentials) = (cluster.nodes[follower].client_address(), cluster.credentials());
-        let (asking, _) = ClientConnection::connect_and_send(address, &credentials, DEADLINE, None).await.unwrap();
-        let forwarded = asking.call(write.clone()).await.unwrap();
-        let repeated = asking.call(write.clone()).await.unwrap();
-        let redirected = cluster.connection(follower).await.call(write.clone()).await.unwrap();
+        let (asking, _) = ClientConnection::connect(
+            address,
+            &credentials,
+            ConnectOptions { wants_forwarding: true, ..DEADLINE.into() },
+        )
+        .await
+        .unwrap();
+        let forwarded = asking.call(write.clone(), None, after(DEADLINE)).await.unwrap();
+        let repeated = asking.call(write.clone(), None, after(DEADLINE)).await.unwrap();
+        let redirected = cluster.connection(follower).await.call(write.clone(), None, after(DEADLINE)).await.unwrap();
         if let (Response::Put(_), Response::Put(_), Response::Error(error)) = (&forwarded, &repeated, &redirected) {
             assert_eq!(error.code(), ErrorCode::NotLeader);
             break;

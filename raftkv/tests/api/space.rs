@@ -8,6 +8,7 @@ use protocol::proto::client as wire;
 use protocol::{Request, Response};
 use raftkv::config::FILE_NAME;
 use std::process::Output;
+use transport::after;
 
 /// Starts a single node with these lines under `[cluster]`.
 async fn start_with(lines: &str) -> Cluster {
@@ -66,7 +67,7 @@ async fn a_write_that_is_sent_again_to_a_full_store_gets_its_first_answer() {
     let client = cluster.client();
     eventually("the cluster to know sessions", async || client.create_lease(NewLease::new(DEADLINE)).await.ok()).await;
     let connection = cluster.connection(0).await;
-    let ask = async |request| connection.call(request).await.unwrap();
+    let ask = async |request| connection.call(request, None, after(DEADLINE)).await.unwrap();
     let open = Request::SessionOpen(wire::SessionOpenRequest { ttl_ms: 0 });
     let Response::SessionOpen(wire::SessionOpenReply { session, .. }) = ask(open).await else { panic!("no session") };
     let put = |sequence, key: &'static str, value| {

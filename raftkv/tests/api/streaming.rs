@@ -11,6 +11,7 @@ use protocol::{Request, Response};
 use std::io::Read;
 use std::process::Stdio;
 use std::time::Duration;
+use transport::after;
 
 const VALUE_BYTES: usize = 64 << 10;
 const WRITERS: usize = 16;
@@ -175,7 +176,7 @@ async fn questions_that_look_at_much_hold_up_only_one_another() {
     let connection = cluster.connection(0).await;
     let get = || {
         let request = wire::GetRequest { key: "k/00001".into(), ..wire::GetRequest::default() };
-        connection.call_within(Request::Get(request), Duration::from_secs(3))
+        connection.call(Request::Get(request), None, after(Duration::from_secs(3)))
     };
     for _ in 0..200 {
         let answer = get().await.unwrap();

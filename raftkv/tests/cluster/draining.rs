@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use tonic::Code;
+use transport::after;
 
 async fn http_watch(cluster: &Cluster, node: usize) -> Body {
     stream(cluster, &cluster.nodes[node], hyper::Request::get("/v1/watch?prefix=k").body(Body::empty()).unwrap()).await
@@ -37,7 +38,14 @@ async fn every_write_without_a_session_has_a_known_outcome() {
             let mut written = Vec::new();
             loop {
                 let key = bytes::Bytes::from(format!("{writer}/{}", written.len()));
-                match connection.call(Request::Put(wire::PutRequest { key: key.clone(), ..Default::default() })).await {
+                match connection
+                    .call(
+                        Request::Put(wire::PutRequest { key: key.clone(), ..Default::default() }),
+                        None,
+                        after(DEADLINE),
+                    )
+                    .await
+                {
                     Ok(Response::Put(_)) => written.push(key),
                     Ok(Response::Error(error)) if error.code() == wire::ErrorCode::Unavailable => return written,
                     Err(CallError::NotSent { .. }) => return written,

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
-use transport::ClientConnection;
+use transport::{ClientConnection, ConnectOptions};
 
 /// Passes each TCP connection to the next of several nodes.
 struct Balancer {
@@ -98,9 +98,20 @@ async fn a_node_relays_only_to_the_client_addresses_of_members() {
     let cluster = Cluster::start(3).await;
     let (connection, credentials) = (cluster.connection(0).await, cluster.credentials());
     for node in &cluster.nodes {
-        let (relayed, hello) = connection.connect_through(node.client_address(), &credentials, DEADLINE).await.unwrap();
+        let (relayed, hello) = ClientConnection::connect(
+            node.client_address(),
+            &credentials,
+            ConnectOptions { relay: Some(&connection), ..DEADLINE.into() },
+        )
+        .await
+        .unwrap();
         assert!(hello.name == node.name && relayed.is_tunnelled());
-        let refused = connection.connect_through(&node.config.own_member().peer, &credentials, DEADLINE).await;
+        let refused = ClientConnection::connect(
+            &node.config.own_member().peer,
+            &credentials,
+            ConnectOptions { relay: Some(&connection), ..DEADLINE.into() },
+        )
+        .await;
         assert!(refused.is_err_and(|error| error.to_string().contains("not the client address of a member")));
     }
 }

@@ -24,6 +24,7 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 use storage::state::{Batch, Bootstrap, Engine, RocksOptions, StateStore, Table};
 use tokio::task::JoinHandle;
+use transport::after;
 
 #[test]
 #[ignore = "needs prometheus: make test-all"]
@@ -208,7 +209,11 @@ impl Load {
         let level = wire::ReadLevel::Stale.into();
         let get = wire::GetRequest { key: "key".into(), level, age_ms_max: Some(500), ..wire::GetRequest::default() };
         Load(vec![tokio::spawn(async move {
-            while connection.call_within(protocol::Request::Get(get.clone()), crate::common::DEADLINE).await.is_ok() {}
+            while connection
+                .call(protocol::Request::Get(get.clone()), None, after(crate::common::DEADLINE))
+                .await
+                .is_ok()
+            {}
         })])
     }
 }

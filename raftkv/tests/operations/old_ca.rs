@@ -3,7 +3,7 @@
 use crate::common::shell::node_options;
 use crate::common::{Cluster, DEADLINE, TestNode, eventually};
 use protocol::{Request, Response};
-use transport::ClientConnection;
+use transport::{ClientConnection, ConnectOptions, after};
 
 impl Cluster {
     /// Replaces the nodes with those of a restore of the file `b`. Clients keep their files.
@@ -23,11 +23,18 @@ impl Cluster {
     async fn assert_refuses(&self, dir: &str) {
         let credentials = raftkv::credentials_of(&TestNode::at("old", self.path(dir)).config).unwrap();
         let member = self.nodes[0].config.own_member();
-        let refusal = ClientConnection::connect_as_member(&member.peer, &credentials, DEADLINE).await.err().unwrap();
+        let refusal = ClientConnection::connect(
+            &member.peer,
+            &credentials,
+            ConnectOptions { port: transport::Protocol::Peer, ..DEADLINE.into() },
+        )
+        .await
+        .err()
+        .unwrap();
         assert!(refusal.to_string().contains("not a member"), "{refusal}");
         let (connection, _) = ClientConnection::connect(&member.client, &credentials, DEADLINE).await.unwrap();
         let get = protocol::proto::client::GetRequest { key: "color".into(), ..Default::default() };
-        let response = connection.call(Request::Get(get)).await;
+        let response = connection.call(Request::Get(get), None, after(DEADLINE)).await;
         assert!(
             !matches!(response, Ok(Response::Get(_))) && format!("{response:?}").contains("removed"),
             "{response:?}"

@@ -4,6 +4,7 @@ use crate::common::bed::{Bed, CLIENT, Machine};
 use crate::common::shell::join_address;
 use crate::common::{Cluster, DEADLINE, eventually};
 use protocol::proto::client::StatusRequest;
+use transport::after;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: make test-all"]
@@ -70,7 +71,10 @@ async fn the_best_survivor_goes_on_and_the_dead_who_return_are_refused() {
         .unwrap()
         .0;
     // This request waits up to three election timeouts for a leader.
-    connection.call(protocol::Request::Status(StatusRequest { wait_ms: 3_000, term: 0 })).await.unwrap();
+    connection
+        .call(protocol::Request::Status(StatusRequest { wait_ms: 3_000, term: 0 }), None, after(DEADLINE))
+        .await
+        .unwrap();
     assert!(
         futures_util::future::join_all(dead.iter().map(|node| node.status()))
             .await

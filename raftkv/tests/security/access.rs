@@ -9,7 +9,7 @@ use protocol::proto::client as wire;
 use protocol::{Request, Response};
 use std::fs;
 use std::path::PathBuf;
-use transport::{ClientConnection, Credentials};
+use transport::{ClientConnection, Credentials, after};
 use wire::ErrorCode;
 use wire::access_change_request::Change;
 use wire::access_show_request::What;
@@ -182,7 +182,7 @@ async fn every_user_may_do_what_the_roles_allow_and_nothing_else() {
         let (connection, _) = ClientConnection::connect(&address, credentials, DEADLINE).await.unwrap();
         for (request, allowed) in requests(lease) {
             let may = allowed.as_bytes()[place] != b'-';
-            let answer = connection.call_within(request.clone(), DEADLINE).await.unwrap();
+            let answer = connection.call(request.clone(), None, after(DEADLINE)).await.unwrap();
             assert_eq!(!is_denied(&answer, name), may, "{name} asks {request:?}, and hears {answer:?}");
         }
     }
@@ -291,7 +291,7 @@ async fn users_and_roles_survive_restarts_and_reach_a_node_that_lost_everything(
             let (connection, _) = ClientConnection::connect(&address, &stranger, DEADLINE).await.ok()?;
             let level = wire::ReadLevel::Stale.into();
             let get = Request::Get(wire::GetRequest { key: "a/1".into(), level, ..wire::GetRequest::default() });
-            is_denied(&connection.call_within(get, DEADLINE).await.ok()?, "stranger").then_some(())
+            is_denied(&connection.call(get, None, after(DEADLINE)).await.ok()?, "stranger").then_some(())
         }
     };
     let node = (cluster.agreed_leader().await + 1) % 3;

@@ -10,6 +10,7 @@ use protocol::proto::client::AccessChangeRequest;
 use protocol::proto::client::access_change_request::Change;
 use serde_json::Value;
 use tokio::time::timeout;
+use transport::after;
 
 async fn read_over_https(cluster: &Cluster, node: usize, name: &str) -> StatusCode {
     let request = Request::get("/v1/kv/a/1").body(Body::empty()).unwrap();
@@ -72,7 +73,7 @@ async fn a_deletion_ends_the_credentials_of_its_user_in_one_entry() {
     let change = Some(Change::DeleteUser("ann".to_owned()));
     let request = protocol::Request::AccessChange(AccessChangeRequest { change, session: None });
     let before = node.status().await.unwrap();
-    cluster.connection(0).await.call_within(request, DEADLINE).await.unwrap();
+    cluster.connection(0).await.call(request, None, after(DEADLINE)).await.unwrap();
     let after = node.status().await.unwrap();
     assert_eq!(after.revision - before.revision, 1);
     cluster.sh("raftkv-cli user add ann --role root");

@@ -13,7 +13,7 @@ use rustls::pki_types::pem::PemObject;
 use std::fs;
 use std::path::PathBuf;
 use tokio::time::timeout;
-use transport::{ClientConnection, PathOrder, Protocol};
+use transport::{ClientConnection, ConnectOptions, PathOrder};
 
 const REVOKED: &str = "was revoked by a list in tls.crl";
 
@@ -76,8 +76,9 @@ async fn a_listed_client_loses_its_connections_on_every_path() {
     let connect = async || {
         [
             ClientConnection::connect(address, &app, DEADLINE).await,
-            ClientConnection::connect_to_port(Protocol::Client, PathOrder::TcpFirst, address, &app, DEADLINE).await,
-            relay.connect_through(address, &app, DEADLINE).await,
+            ClientConnection::connect(address, &app, ConnectOptions { order: PathOrder::TcpFirst, ..DEADLINE.into() })
+                .await,
+            ClientConnection::connect(address, &app, ConnectOptions { relay: Some(&relay), ..DEADLINE.into() }).await,
         ]
     };
     let open = connect().await.map(|connected| connected.unwrap().0);

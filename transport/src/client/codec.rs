@@ -133,10 +133,11 @@ impl Framed for Request {
 
 /// The client for which a member forwards a request.
 #[derive(Clone, Copy)]
-pub(crate) struct OnBehalf<'a> {
+pub struct OnBehalf<'a> {
     /// The user whose permissions apply.
-    pub(crate) user: Option<&'a str>,
-    pub(crate) caller: Option<&'a Source>,
+    pub user: Option<&'a str>,
+    /// The connection of the client, by which the leader shares its capacity.
+    pub caller: Option<&'a Source>,
 }
 
 /// Encodes a request that a member forwards for a client.

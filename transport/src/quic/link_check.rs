@@ -4,6 +4,7 @@
 //! timeout. The check therefore repeats the first step of a handshake with a plain socket: it sends a
 //! datagram of QUIC's minimum size with an unknown version, which a node must answer (RFC 9000 §6).
 
+use crate::client::connection::connect::ConnectOptions;
 use crate::quic::lookup::look_up_timed;
 use crate::quic::path::PathOrder;
 use crate::quic::tls::Protocol;
@@ -71,7 +72,8 @@ async fn measure(link: &mut Link, prefers_tcp: bool, credentials: &Credentials) 
     let port = if credentials.identity().node_id().is_some() { Protocol::Peer } else { Protocol::Client };
     let order = if prefers_tcp { PathOrder::TcpFirst } else { PathOrder::UdpOnly };
     let (connection, hello) =
-        ClientConnection::connect_to_port(port, order, &link.address, credentials, STEP_TIMEOUT).await?;
+        ClientConnection::connect(&link.address, credentials, ConnectOptions { port, order, ..STEP_TIMEOUT.into() })
+            .await?;
     let (sent, began) = (SystemTime::now(), Instant::now());
     let reply = timeout(STEP_TIMEOUT, connection.maintain(&Request { kind: Some(Kind::Report(Empty {})) })).await;
     let reply = reply.map_err(|_| ConnectError::TimedOut { address: link.address.clone(), after: STEP_TIMEOUT })?;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use storage::payload::KeyRange;
 use tokio::time::{Instant, sleep, sleep_until};
-use transport::ClientConnection;
+use transport::{ClientConnection, OnBehalf};
 use wire::ErrorCode;
 
 /// The additional time for a delete of millions of keys, and for the requests that wait for it.
@@ -111,7 +111,8 @@ impl Forwarder for OneCall<'_> {
         };
         let caller = self.ticket.caller().source.as_deref().filter(|_| request.is_write());
         let overdue = self.overdue(time_to_apply(request));
-        let call = leader.connection.call_on_behalf(user, caller, request, overdue);
+        let on_behalf = (user.is_some() || caller.is_some()).then_some(OnBehalf { user, caller });
+        let call = leader.connection.call(request, on_behalf.as_ref(), overdue);
         let replaced = async {
             let mut role = self.executor.node.role.clone();
             role.wait_for(|changed| changed.and_then(|changed| changed.leader).is_some_and(|now| now != leader.id))

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
-use transport::{AdminError, ClientConnection, ConnectError, Credentials, Protocol};
+use transport::{AdminError, ClientConnection, ConnectError, ConnectOptions, Credentials, Protocol, after};
 use wire::ErrorCode;
 
 /// The timeout for connecting to the leader. If the leader is dead, another node is elected soon.
@@ -105,7 +105,7 @@ impl Executor {
             own.ok().and_then(Result::ok).ok_or("it reports no status")?
         } else {
             let asked = async {
-                self.connection(member, wait).await?.call_within(request, wait).await.map_err(|it| it.to_string())
+                self.connection(member, wait).await?.call(request, None, after(wait)).await.map_err(|it| it.to_string())
             };
             asked.await.map_err(|cause| format!("unreachable: {cause}"))?
         };
@@ -165,16 +165,9 @@ impl Executor {
         let address = &member.peer_address;
         let order = self.node.peer_paths;
         let remaining = || deadline.saturating_duration_since(Instant::now());
-        let connected = match Box::pin(ClientConnection::connect_to_port(
-            Protocol::Peer,
-            order,
-            address,
-            &self.credentials,
-            remaining(),
-        ))
-        .await
-        {
-            // A member accepts the requests of a removed node only on its client port.
+        let options = ConnectOptions { port: Protocol::Peer, order, ..remaining().into() };
+        let connected = match Box::pin(ClientConnection::connect(address, &self.credentials, options)).await {
+            // A removed node may send requests only to the client port.
             Err(ConnectError::Refused { .. }) => {
                 Box::pin(ClientConnection::connect(&member.client_address, &self.credentials, remaining())).await
             }

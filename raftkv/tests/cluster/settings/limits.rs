@@ -10,6 +10,7 @@ use client::{Client, Error, Get, Operation, Put, Transaction};
 use protocol::Response;
 use protocol::proto::client as wire;
 use std::time::Duration;
+use transport::after;
 
 async fn is_compacted(client: &Client, revision: u64) -> bool {
     matches!(client.get(Get::new("k").at_revision(revision)).await, Err(Error::CompactedRevision { .. }))
@@ -130,11 +131,17 @@ async fn a_new_session_stores_as_many_responses_as_the_setting_allows() {
     let cluster = Cluster::start(1).await;
     cluster.run("settings set session_answers_max 1,030");
     let connection = cluster.connection(0).await;
-    let opened = connection.call(protocol::Request::SessionOpen(wire::SessionOpenRequest::default())).await;
+    let opened = connection
+        .call(protocol::Request::SessionOpen(wire::SessionOpenRequest::default()), None, after(crate::common::DEADLINE))
+        .await;
     let Ok(Response::SessionOpen(wire::SessionOpenReply { session, .. })) = opened else { panic!("{opened:?}") };
     let put = |sequence| {
         let session = Some(wire::SessionCall { session, sequence, oldest: 1 });
-        connection.call(protocol::Request::Put(wire::PutRequest { key: "k".into(), session, ..Default::default() }))
+        connection.call(
+            protocol::Request::Put(wire::PutRequest { key: "k".into(), session, ..Default::default() }),
+            None,
+            after(crate::common::DEADLINE),
+        )
     };
     let responses = futures_util::future::join_all((1..=1040).map(put)).await;
     assert_eq!(responses.iter().filter(|response| matches!(response, Ok(Response::Put(_)))).count(), 1030);

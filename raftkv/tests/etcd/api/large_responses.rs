@@ -14,6 +14,7 @@ use futures_util::stream::iter;
 use hyper::Request;
 use protocol::proto::client as wire;
 use tokio::time::timeout;
+use transport::after;
 
 const KEYS: u8 = 120;
 const VALUE_BYTES: usize = 99_999;
@@ -76,7 +77,9 @@ async fn gets_and_transactions_beyond_the_budget_wait_for_memory_on_every_api() 
     join_all(gets).await;
     let native_gets = (0..64).map(async |_| {
         let get = protocol::Request::Get(wire::GetRequest { key: "a".into(), ..wire::GetRequest::default() });
-        let protocol::Response::Get(reply) = native.call(get).await.unwrap() else { panic!("the get has failed") };
+        let protocol::Response::Get(reply) = native.call(get, None, after(DEADLINE)).await.unwrap() else {
+            panic!("the get has failed")
+        };
         assert!(reply.kv.unwrap().value == value);
     });
     join_all(native_gets).await;

@@ -5,7 +5,7 @@ use super::answer::{Answer, Coming, Done, Event, Found, Kind, Pair};
 use super::operation::{Compare, Delete, Operation, Put, Range, Read, Relation, Step, Target, Transaction, Watch};
 use protocol::proto::client as wire;
 use protocol::{Request, Response};
-use transport::{ClientConnection, Credentials, ScanError, WatchError};
+use transport::{ClientConnection, Credentials, ScanError, WatchError, after};
 use wire::ErrorCode;
 
 pub struct Raftkv {
@@ -19,7 +19,7 @@ impl Raftkv {
     }
 
     async fn call(&self, request: Request) -> Result<Response, wire::Error> {
-        match self.connection.call(request).await.expect("the node answers") {
+        match self.connection.call(request, None, after(DEADLINE)).await.expect("the node answers") {
             Response::Error(error) => Err(error),
             response => Ok(response),
         }

@@ -23,6 +23,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tower::ServiceExt;
+use transport::after;
 
 fn migrate(cluster: &Cluster, options: &[&str], etcd: &Cluster) -> Output {
     with_etcd(cluster, &[&["migrate"], options, &["--from-etcd"]].concat(), etcd).output().unwrap()
@@ -119,7 +120,7 @@ async fn a_cut_over_under_load_survives_crashes_and_loses_no_acknowledged_write(
 
     let leader = cluster.agreed_leader().await;
     let put = protocol::Request::Put(Put::new("k", "v").into_wire());
-    let refused = cluster.connection(leader).await.call(put).await.unwrap();
+    let refused = cluster.connection(leader).await.call(put, None, after(DEADLINE)).await.unwrap();
     assert!(format!("{refused:?}").contains("a migration from etcd is in progress"), "{refused:?}");
     assert_says(&cluster.cli(&["status"]), 0, &["a migration from etcd is in progress"]);
     let read = RangeRequest { key: "x".into(), ..RangeRequest::default() };

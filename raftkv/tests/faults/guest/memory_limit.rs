@@ -13,7 +13,7 @@ use protocol::Response;
 use protocol::proto::client::PutRequest;
 use std::net::TcpStream;
 use std::process::Command;
-use transport::ClientConnection;
+use transport::{ClientConnection, after};
 
 const OPTIONS: &[&str] = &["-memory-mib=8192", "-limit-mib=256"];
 const LIMIT_BYTES: u64 = 256 << 20;
@@ -83,7 +83,8 @@ async fn watchers_that_do_not_read_and_many_large_writers_get_no_node_killed() {
         writers.push(ClientConnection::connect(&address, &credentials, GUEST_DEADLINE).await.unwrap().0);
     }
     let put = PutRequest { key: "k".into(), value: vec![b'v'; 1_000_000].into(), ..PutRequest::default() };
-    let calls = writers.iter().map(|writer| writer.call_within(protocol::Request::Put(put.clone()), GUEST_DEADLINE));
+    let calls =
+        writers.iter().map(|writer| writer.call(protocol::Request::Put(put.clone()), None, after(GUEST_DEADLINE)));
     let responses = join_all(calls).await;
     let written = responses.iter().filter(|response| matches!(response, Ok(Response::Put(_)))).count();
     assert!(written >= 10, "{responses:?}\n{}", cluster.logs());

@@ -27,7 +27,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 use tokio::sync::Mutex;
-use transport::ClientConnection;
+use transport::{ClientConnection, after};
 
 /// The user without a role, and that user's password.
 pub(super) const USER: &str = "guest";
@@ -230,7 +230,7 @@ impl Fixture {
     }
 
     async fn call(&self, request: Request) {
-        let response = self.leader().await.call_within(request.clone(), DEADLINE).await.unwrap();
+        let response = self.leader().await.call(request.clone(), None, after(DEADLINE)).await.unwrap();
         assert!(!matches!(response, Response::Error(_)), "{request:?}: {response:?}");
     }
 
@@ -270,9 +270,9 @@ fn create_token(cluster: &Cluster, caller: Caller) -> String {
 /// Makes a node write its current state to disk, by opening a snapshot.
 async fn flush(node: &ClientConnection) {
     let open = admin::Request { kind: Some(admin::request::Kind::OpenSnapshot(Default::default())) };
-    let reply = eventually("a snapshot", async || node.admin(&open).await.ok()).await;
+    let reply = eventually("a snapshot", async || node.maintain(&open).await.ok()).await;
     let close = admin::request::Kind::CloseSnapshot(admin::Snapshot::decode(reply).unwrap().id);
-    node.admin(&admin::Request { kind: Some(close) }).await.unwrap();
+    node.maintain(&admin::Request { kind: Some(close) }).await.unwrap();
 }
 
 async fn pin_leader(cluster: &mut Cluster) {

@@ -10,7 +10,7 @@ use prost::Message as _;
 use protocol::proto::admin::request::Kind as Admin;
 use protocol::proto::{admin, client as wire, control, operations};
 use protocol::{Request, Response};
-use transport::{AdminError, ClientConnection, ConnectError, Credentials, EnrolError, ScanError, WatchError};
+use transport::{AdminError, ClientConnection, ConnectError, Credentials, EnrolError, ScanError, WatchError, after};
 
 /// A request of the native protocol.
 pub(super) enum Message {
@@ -104,7 +104,7 @@ fn untrusted_credentials(fixture: &Fixture) -> Credentials {
 }
 
 async fn call(connection: &ClientConnection, request: Request) -> Result<(), Outcome> {
-    match connection.call(request).await {
+    match connection.call(request, None, after(DEADLINE)).await {
         Ok(Response::Error(error)) => Err(Outcome::of_native(&error)),
         Ok(Response::AccessChange(reply)) if reply.refusal() != wire::AccessRefusal::None => {
             Err(Outcome::new(Class::Failed, format!("{:?} {}", reply.refusal(), reply.message)))

@@ -19,106 +19,59 @@ use quinn::Connection;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// What a client sends before the node has replied.
-#[derive(Clone, Copy, Default)]
-struct Greeting<'a> {
-    wants_forwarding: bool,
-    early: Option<&'a Request>,
+/// How [`ClientConnection::connect`] reaches a node. A timeout alone converts to the options of a plain client.
+#[derive(Clone, Copy)]
+pub struct ConnectOptions<'a> {
+    /// The time for the lookup and for all addresses of the name together.
+    pub timeout: Duration,
+    /// The client port, or the peer port for a member that sends requests to another member.
+    pub port: Protocol,
+    /// The order in which UDP and the TCP port with the same number are tried.
+    pub order: PathOrder,
+    /// A connection to another member, which relays the new connection instead. Both end together.
+    pub relay: Option<&'a ClientConnection>,
+    /// Whether the client chooses the node for its writes, so that a follower forwards them.
+    pub wants_forwarding: bool,
+    /// A request that may be sent with the Hello, which saves a round trip. The first call with an equal
+    /// request gets its reply. The node may execute it even if connecting fails, so it must be harmless.
+    pub early: Option<&'a Request>,
+}
+
+impl From<Duration> for ConnectOptions<'_> {
+    fn from(timeout: Duration) -> Self {
+        let order = PathOrder::UdpFirst;
+        ConnectOptions { timeout, port: Protocol::Client, order, relay: None, wants_forwarding: false, early: None }
+    }
 }
 
 impl ClientConnection {
     /// Dials `address` (`host:port`), checks the node's identity, and exchanges Hello. If a name
-    /// has several addresses, they are dialled in parallel; `timeout` covers all of them. If UDP does
-    /// not get through, the connection uses the TCP port with the same number.
+    /// has several addresses, they are dialled in parallel.
     ///
     /// # Errors
     /// [`ConnectError`] distinguishes refused certificates from a node that is down.
-    pub async fn connect(
+    pub async fn connect<'a>(
         address: &str,
         credentials: &Credentials,
-        timeout: Duration,
+        options: impl Into<ConnectOptions<'a>>,
     ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
-        ClientConnection::connect_to_port(Protocol::Client, PathOrder::UdpFirst, address, credentials, timeout).await
-    }
-
-    /// Like [`connect`](ClientConnection::connect), for a client that chooses the node for its
-    /// writes, so a follower forwards them. It may send `early` together with the Hello, which
-    /// saves a round trip. The first call with an equal request gets its reply.
-    ///
-    /// The node may execute the request even if connecting fails, so it must be harmless.
-    ///
-    /// # Errors
-    /// The same as for `connect`.
-    pub async fn connect_and_send(
-        address: &str,
-        credentials: &Credentials,
-        timeout: Duration,
-        early: Option<&Request>,
-    ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
-        let greeting = Greeting { wants_forwarding: true, early };
-        ClientConnection::dial(Protocol::Client, PathOrder::UdpFirst, address, credentials, timeout, greeting).await
-    }
-
-    /// Like [`connect`](ClientConnection::connect), for a member that dials the peer address of
-    /// another member.
-    ///
-    /// # Errors
-    /// The same as for `connect`. Nodes that run older versions refuse the connection.
-    pub async fn connect_as_member(
-        address: &str,
-        credentials: &Credentials,
-        timeout: Duration,
-    ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
-        ClientConnection::connect_to_port(Protocol::Peer, PathOrder::UdpFirst, address, credentials, timeout).await
-    }
-
-    /// Connects to the member at `address` through the node at the other end of this connection. The
-    /// new connection ends with this one.
-    ///
-    /// # Errors
-    /// The same as for [`connect`](ClientConnection::connect).
-    pub async fn connect_through(
-        &self,
-        address: &str,
-        credentials: &Credentials,
-        timeout: Duration,
-    ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
-        let connecting = async {
-            let path = relay::open(&self.inner.connection, address).await?;
-            ClientConnection::connect_on(path, Protocol::Client, address, self.remote, credentials, Greeting::default())
-                .await
-        };
-        let late = |_| Err(ConnectError::TimedOut { address: address.to_owned(), after: timeout });
-        tokio::time::timeout(timeout, connecting).await.unwrap_or_else(late)
-    }
-
-    /// Connects to the client port or the peer port of a node.
-    pub async fn connect_to_port(
-        port: Protocol,
-        order: PathOrder,
-        address: &str,
-        credentials: &Credentials,
-        timeout: Duration,
-    ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
-        ClientConnection::dial(port, order, address, credentials, timeout, Greeting::default()).await
-    }
-
-    async fn dial(
-        port: Protocol,
-        order: PathOrder,
-        address: &str,
-        credentials: &Credentials,
-        timeout: Duration,
-        greeting: Greeting<'_>,
-    ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
-        let limit = TimeLimit::new(timeout);
+        let options = options.into();
+        if let Some(relay) = options.relay {
+            let connecting = async {
+                let path = relay::open(&relay.inner.connection, address).await?;
+                ClientConnection::connect_on(path, address, relay.remote, credentials, options).await
+            };
+            let late = |_| Err(ConnectError::TimedOut { address: address.to_owned(), after: options.timeout });
+            return tokio::time::timeout(options.timeout, connecting).await.unwrap_or_else(late);
+        }
+        let limit = TimeLimit::new(options.timeout);
         let remotes = limit.look_up(address).await?;
         // With several addresses, every connection that loses the race would send the request too.
-        let early = greeting.early.filter(|_| remotes.len() == 1);
+        let early = options.early.filter(|_| remotes.len() == 1);
         let attempt = |remote| {
-            udp_or_tcp(address, remote, order, move |path: Path| {
+            udp_or_tcp(address, remote, options.order, move |path: Path| {
                 let early = early.filter(|_| !path.is_tunnel());
-                ClientConnection::connect_on(path, port, address, remote, credentials, Greeting { early, ..greeting })
+                ClientConnection::connect_on(path, address, remote, credentials, ConnectOptions { early, ..options })
             })
         };
         let used = credentials.current();
@@ -132,11 +85,10 @@ impl ClientConnection {
 
     async fn connect_on(
         path: Path,
-        port: Protocol,
         address: &str,
         remote: SocketAddr,
         credentials: &Credentials,
-        Greeting { wants_forwarding, early }: Greeting<'_>,
+        ConnectOptions { port, wants_forwarding, early, .. }: ConnectOptions<'_>,
     ) -> Result<(ClientConnection, wire::HelloReply), ConnectError> {
         let connection = path.handshake(quic::dial_config(port, credentials), address, remote).await?;
         let peer = check_node(&connection, credentials, address)?;

@@ -13,7 +13,7 @@
 //! gracefully leaves no such calls, because it confirms that it has not applied the requests that
 //! got no reply. This module never retries a request.
 
-mod connect;
+pub(crate) mod connect;
 mod transfers;
 
 use crate::client::admin::{self, AdminError};
@@ -31,6 +31,7 @@ use protocol::CallError;
 use protocol::proto::client as wire;
 use protocol::{Request, Response};
 use quinn::{Connection, SendStream, WriteError};
+use std::borrow::Borrow;
 use std::collections::{HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -179,85 +180,24 @@ impl ClientConnection {
         self.path.is_tunnel() != order.prefers_tcp()
     }
 
-    /// Sends a request and waits for its reply. Dropping the future discards the reply, and
-    /// withdraws a request that has not been handed to QUIC.
+    /// Sends a request, and waits for its reply until `given_up` completes with the time that has elapsed, as
+    /// [`after`] does. Only a node may send a request on behalf of a client. Dropping the future discards the
+    /// reply, and withdraws a request that has not been handed to QUIC.
     ///
     /// # Errors
-    /// When no reply can arrive any more. An error sent by the node is returned as
-    /// [`Response::Error`].
-    pub async fn call(&self, request: Request) -> Result<Response, CallError> {
-        self.send_and_wait(&request, None, &mut Call { inner: &self.inner, number: None }).await
-    }
-
-    /// Like [`call`](ClientConnection::call), with a timeout.
-    ///
-    /// # Errors
-    /// The same as for `call`. After the timeout: [`CallError::NotSent`] if the request had not
-    /// been handed to QUIC, and [`CallError::NoAnswer`] otherwise.
-    pub async fn call_within(&self, request: Request, timeout: Duration) -> Result<Response, CallError> {
-        self.call_until(request, sleep_for(timeout)).await
-    }
-
-    /// Like [`call_within`](ClientConnection::call_within), on behalf of a user. Only a node may
-    /// make such a call.
-    ///
-    /// # Errors
-    /// The same as for `call_within`.
-    pub async fn call_of_user(&self, user: &str, request: Request, timeout: Duration) -> Result<Response, CallError> {
-        self.call_on_behalf(Some(user), None, &request, sleep_for(timeout)).await
-    }
-
-    /// Like [`call_until`](ClientConnection::call_until), and names the user and the connection of the client
-    /// if they are given.
-    ///
-    /// # Errors
-    /// The same as for `call_within`.
-    pub async fn call_on_behalf(
+    /// When no reply can arrive any more. After `given_up`, the error is [`CallError::NotSent`] if the request
+    /// had not been handed to QUIC, and [`CallError::NoAnswer`] otherwise. An error sent by the node is
+    /// returned as [`Response::Error`].
+    pub async fn call(
         &self,
-        user: Option<&str>,
-        caller: Option<&protocol::sharing::Source>,
-        request: &Request,
-        given_up: impl Future<Output = Duration>,
-    ) -> Result<Response, CallError> {
-        let on_behalf = (user.is_some() || caller.is_some()).then_some(OnBehalf { user, caller });
-        self.send_and_wait_until(request, on_behalf.as_ref(), given_up).await
-    }
-
-    /// Like [`call`](ClientConnection::call), but stops waiting when `given_up` completes. That
-    /// future returns the time that has elapsed.
-    ///
-    /// # Errors
-    /// As [`call_within`](ClientConnection::call_within).
-    pub async fn call_until(
-        &self,
-        request: Request,
-        given_up: impl Future<Output = Duration>,
-    ) -> Result<Response, CallError> {
-        self.send_and_wait_until(&request, None, given_up).await
-    }
-
-    /// Like `call_until`, but borrows the request, so that the caller can send it again.
-    ///
-    /// # Errors
-    /// The same as for `call_until`.
-    pub fn call_by_reference(
-        &self,
-        request: &Request,
-        given_up: impl Future<Output = Duration>,
-    ) -> impl Future<Output = Result<Response, CallError>> {
-        self.send_and_wait_until(request, None, given_up)
-    }
-
-    async fn send_and_wait_until(
-        &self,
-        request: &Request,
+        request: impl Borrow<Request>,
         on_behalf: Option<&OnBehalf<'_>>,
         given_up: impl Future<Output = Duration>,
     ) -> Result<Response, CallError> {
         let mut call = Call { inner: &self.inner, number: None };
         let after = tokio::select! {
             biased;
-            outcome = self.send_and_wait(request, on_behalf, &mut call) => return outcome,
+            outcome = self.send_and_wait(request.borrow(), on_behalf, &mut call) => return outcome,
             after = given_up => after,
         };
         if call.is_withdrawn() {
@@ -328,16 +268,8 @@ impl ClientConnection {
         call.wait(number, receiver).await
     }
 
-    /// Sends a maintenance request, and returns its encoded reply. Waits as long as the connection
-    /// lives.
-    ///
-    /// # Errors
-    /// When the node refuses it, or the connection ends.
-    pub async fn admin(&self, request: &protocol::proto::admin::Request) -> Result<Bytes, AdminError> {
-        self.maintain(request).await
-    }
-
-    /// Like [`admin`](ClientConnection::admin), for a request of `admin.proto` or `control.proto`.
+    /// Sends a maintenance request of any schema, and returns its encoded reply. Waits as long as the
+    /// connection lives.
     ///
     /// # Errors
     /// When the node refuses it, or the connection ends.
@@ -417,7 +349,8 @@ impl Drop for ClientConnection {
     }
 }
 
-async fn sleep_for(timeout: Duration) -> Duration {
+/// Gives up a [call](ClientConnection::call) after a fixed time.
+pub async fn after(timeout: Duration) -> Duration {
     tokio::time::sleep(timeout).await;
     timeout
 }
