@@ -11,15 +11,17 @@
 use bytes::Bytes;
 use pki::{Authority, ClusterId, Identity, IssuedCertificate, LEAF_VALIDITY, Validity};
 use protocol::proto::client as wire;
+use protocol::sharing::{Ledger, Plan, Resource};
 use protocol::{PeerSet, Request, Response};
 use raft::{Body, Entry, EntryKind, LogIndex, LogPosition, Message, NodeId, Term};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use transport::{
     ClientConnection, ClientLimits, ClientListener, ClientService, Credentials, Inbound, PeerConfig, PeerLimits,
-    PeerLinks, PeerTransport, Responder, ScanResponder, SendError, WatchResponder,
+    PeerLinks, PeerTransport, Responder, ScanResponder, SendError, SizeLimits, WatchResponder,
 };
 
 const VALUE_BYTES: usize = 300;
@@ -29,6 +31,15 @@ struct Echo;
 impl ClientService for Echo {
     fn hello(&self, _client: &Identity) -> wire::HelloReply {
         wire::HelloReply::default()
+    }
+
+    fn memory(&self) -> (Arc<Ledger>, Arc<AtomicUsize>) {
+        let plan = Plan::without_reserves().with_limit(Resource::Requests, 512 << 20);
+        (Arc::new(Ledger::new(plan, ())), Arc::default())
+    }
+
+    fn size_limits(&self) -> SizeLimits {
+        SizeLimits::new(4 << 10, 8 << 20)
     }
 
     fn call(&self, _client: &Identity, _request: Request, responder: Responder) {

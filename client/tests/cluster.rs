@@ -5,13 +5,15 @@ use crate::common::{Answer, Cluster, DEADLINE, SHORT, Script, credentials, heade
 use client::{Error, Get, Level, Part, Put, Range, Scan};
 use pki::{Identity, LEAF_VALIDITY, Validity};
 use protocol::proto::client as wire;
+use protocol::sharing::Ledger;
 use protocol::{Request, Response};
 use raft::NodeId;
 use raftkv_client as client;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
-use transport::{ClientLimits, ClientListener, ClientService, Responder, ScanResponder};
+use transport::{ClientLimits, ClientListener, ClientService, Responder, ScanResponder, SizeLimits};
 use wire::ErrorCode;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -202,6 +204,14 @@ async fn condition_that_does_not_hold_says_what_is_there() {
     impl ClientService for Refusing {
         fn hello(&self, _client: &Identity) -> wire::HelloReply {
             wire::HelloReply::default()
+        }
+
+        fn memory(&self) -> (Arc<Ledger>, Arc<AtomicUsize>) {
+            crate::common::memory()
+        }
+
+        fn size_limits(&self) -> SizeLimits {
+            SizeLimits::new(4 << 10, 8 << 20)
         }
 
         fn call(&self, _client: &Identity, _request: Request, responder: Responder) {

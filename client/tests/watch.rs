@@ -4,16 +4,18 @@
 use client::{Client, Error, Range, Scan, Watch, WatchEvent};
 use pki::{Authority, ClusterId, Identity, LEAF_VALIDITY, Validity};
 use protocol::proto::client as wire;
+use protocol::sharing::Ledger;
 use protocol::{Request, Response};
 use raft::NodeId;
 use raftkv_client as client;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use transport::{
     AnswerClosed, ClientLimits, ClientListener, ClientService, Credentials, EncodedWatchEvent, Responder,
-    ScanResponder, WatchResponder,
+    ScanResponder, SizeLimits, WatchResponder,
 };
 use wire::ErrorCode;
 
@@ -49,6 +51,14 @@ struct Script {
 impl ClientService for Script {
     fn hello(&self, _client: &Identity) -> wire::HelloReply {
         wire::HelloReply::default()
+    }
+
+    fn memory(&self) -> (Arc<Ledger>, Arc<AtomicUsize>) {
+        crate::common::memory()
+    }
+
+    fn size_limits(&self) -> SizeLimits {
+        SizeLimits::new(4 << 10, 8 << 20)
     }
 
     fn call(&self, _client: &Identity, _request: Request, responder: Responder) {

@@ -21,10 +21,10 @@ pub use client::connection::{CALLS_MAX, ClientConnection, REPLY_BYTES_MAX, ScanE
 pub use client::counting::count_transaction_parts;
 pub use client::enrolment::{EnrolError, enrol};
 pub use client::listener::{
-    AnswerClosed, ClientLimits, ClientListener, ClientService, Interest, Responder, ScanResponder,
+    AnswerClosed, ClientLimits, ClientListener, ClientService, Interest, Responder, ScanResponder, SizeLimits,
 };
 pub use client::renewal::Renewal;
-pub use client::requests::value_bytes;
+pub use client::requests::{Drain, value_bytes};
 pub use client::watch::{EncodedWatchEvent, WatchFrame, WatchResponder};
 pub use client::watch_stream::{REVISION_BYTES_MAX, WatchError, WatchStream};
 pub use peer::convert::{MalformedMessage, decode_message, encode_message};

@@ -6,7 +6,8 @@ use protocol::proto::client::{self as wire, ErrorCode};
 use protocol::{CallError, Response};
 use raft::NodeId;
 use raftkv_transport::{
-    AnswerClosed, ClientConnection, ClientLimits, ConnectOptions, OnBehalf, ScanError, WatchError, WatchStream, after,
+    AnswerClosed, ClientConnection, ClientLimits, ConnectOptions, OnBehalf, ScanError, SizeLimits, WatchError,
+    WatchStream, after,
 };
 use rustls::NamedGroup;
 use std::sync::Arc;
@@ -155,8 +156,10 @@ async fn a_dropped_responder_answers_and_never_claims_a_write_failed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_oversized_request_is_refused_and_its_neighbours_are_not() {
-    let limits = ClientLimits { key_bytes_max: 100, value_bytes_max: 10_000, ..ClientLimits::default() };
-    let (_listener, connection, _) = connected(limits).await;
+    let authority = crate::common::authority("main");
+    let (_listener, address, service) = listener(&node(&authority, 1), ClientLimits::default());
+    *service.sizes.lock().unwrap() = Some(SizeLimits::new(100, 10_000));
+    let (connection, _) = ClientConnection::connect(&address, &client(&authority, "admin"), DEADLINE).await.unwrap();
     let (before, large, later) = tokio::join!(
         connection.call(put("a", 5), None, after(DEADLINE)),
         connection.call(put("b", 5_000_000), None, after(DEADLINE)),
@@ -421,8 +424,8 @@ async fn a_watch_over_the_limit_is_refused_until_another_ends() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_oversized_watch_request_is_refused_before_its_body_is_read() {
-    let limits = ClientLimits { key_bytes_max: 100, ..ClientLimits::default() };
-    let (_listener, connection, service) = connected(limits).await;
+    let (_listener, connection, service) = connected(ClientLimits::default()).await;
+    *service.sizes.lock().unwrap() = Some(SizeLimits::new(100, 8 << 20));
     let range = Some(wire::KeyRange { start: vec![1; 100_000].into(), end: None });
     let request = wire::WatchRequest { range, ..Default::default() };
     let outcome = connection.watch(&request).await.unwrap().next(DEADLINE).await;

@@ -12,6 +12,7 @@ use protocol::maintenance::MaintenanceRequest;
 use protocol::proto::client as wire;
 use protocol::proto::operations::request::Kind;
 use protocol::sharing::Source;
+use protocol::sharing::{Ledger, Plan, Resource};
 use protocol::{Request, Response};
 use raft::NodeId;
 use raftkv_client as client;
@@ -21,7 +22,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use transport::{ClientLimits, ClientListener, ClientService, Credentials, Responder, ScanResponder};
+use transport::{ClientLimits, ClientListener, ClientService, Credentials, Responder, ScanResponder, SizeLimits};
 use wire::ErrorCode;
 
 /// Longer than any step takes, even on a busy machine with two cores.
@@ -98,9 +99,23 @@ pub struct Script {
     pub decide: Option<Decide>,
 }
 
+/// Returns the memory of a scripted node.
+pub fn memory() -> (Arc<Ledger>, Arc<AtomicUsize>) {
+    let plan = Plan::without_reserves().with_limit(Resource::Requests, 512 << 20);
+    (Arc::new(Ledger::new(plan, ())), Arc::default())
+}
+
 impl ClientService for Script {
     fn hello(&self, _client: &Identity) -> wire::HelloReply {
         wire::HelloReply { key_bytes_max: 4096, value_bytes_max: self.value_bytes_max, ..wire::HelloReply::default() }
+    }
+
+    fn memory(&self) -> (Arc<Ledger>, Arc<AtomicUsize>) {
+        memory()
+    }
+
+    fn size_limits(&self) -> SizeLimits {
+        SizeLimits::new(4 << 10, 8 << 20)
     }
 
     fn call(&self, _client: &Identity, request: Request, responder: Responder) {

@@ -13,6 +13,7 @@ use protocol::proto::{admin, client as wire};
 use protocol::sharing::{Ledger, Reservation, Source};
 use protocol::{Request, Response};
 use replica::cluster::members::Members;
+use replica::serving::requests::RequestLimits;
 use replica::serving::service::{Answer, Interest};
 use replica::serving::watch::WatchSink;
 use rustls::pki_types::CertificateDer;
@@ -20,7 +21,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use transport::{
-    Activity, AdminReply, AnswerClosed, ClientService, Responder, ScanResponder, WatchFrame, WatchResponder,
+    Activity, AdminReply, AnswerClosed, ClientService, Responder, ScanResponder, SizeLimits, WatchFrame, WatchResponder,
 };
 
 /// Passes the requests of the native protocol to the gate.
@@ -37,6 +38,9 @@ pub(crate) struct QuicApi {
     pub(crate) name: String,
     /// The address at which this node reaches its own client port.
     pub(crate) local: SocketAddr,
+    /// The size of a request that the configuration file allows. A cluster that lowers its limit on values
+    /// still accepts transactions of this size.
+    pub(crate) frame_bytes_min: usize,
 }
 
 impl QuicApi {
@@ -83,8 +87,8 @@ impl ClientService for QuicApi {
         Ok(Box::new(slot.map_err(|used_up| used_up.to_string())?))
     }
 
-    fn memory(&self) -> Option<(Arc<Ledger>, Arc<AtomicUsize>)> {
-        Some((self.gate.ledger().clone(), self.unread_bytes.clone()))
+    fn memory(&self) -> (Arc<Ledger>, Arc<AtomicUsize>) {
+        (self.gate.ledger().clone(), self.unread_bytes.clone())
     }
 
     fn relay_target(&self, address: &str) -> Option<String> {
@@ -98,9 +102,9 @@ impl ClientService for QuicApi {
         Some(self.local.to_string())
     }
 
-    fn size_limits(&self) -> Option<(usize, usize)> {
-        let limits = self.gate.request_limits();
-        usize::try_from(limits.key_bytes_max).ok().zip(usize::try_from(limits.value_bytes_max).ok())
+    fn size_limits(&self) -> SizeLimits {
+        let sizes = size_limits(self.gate.request_limits());
+        SizeLimits { frame_bytes_max: sizes.frame_bytes_max.max(self.frame_bytes_min), ..sizes }
     }
 
     fn check_transaction_parts(&self, parts: usize) -> Result<(), Box<wire::Error>> {
@@ -128,7 +132,7 @@ impl ClientService for QuicApi {
         Box::pin(self.maintenance.clone().answer(caller, request).ok_into().map_err(Refusal::into_wire))
     }
 
-    fn enrol_from(&self, address: SocketAddr, request: admin::EnrolRequest) -> AdminReply {
+    fn enrol(&self, address: SocketAddr, request: admin::EnrolRequest) -> AdminReply {
         let source = Some(Arc::new(Source::new(None, Some(address))));
         let caller = Caller { principal: Principal::Unnamed, source, api: Api::Maintenance };
         Box::pin(self.maintenance.clone().enrol(caller, request).ok_into().map_err(Refusal::into_wire))
@@ -156,6 +160,11 @@ impl ClientService for QuicApi {
             }
         });
     }
+}
+
+pub(crate) fn size_limits(limits: RequestLimits) -> SizeLimits {
+    let bytes = |count| usize::try_from(count).expect("keys and values have at most 30 MiB");
+    SizeLimits::new(bytes(limits.key_bytes_max), bytes(limits.value_bytes_max))
 }
 
 fn caller(client: &Identity, source: &Arc<Source>) -> Caller {

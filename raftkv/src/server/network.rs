@@ -4,7 +4,7 @@ use super::handles::Handles;
 use super::take_over::bind_after_migration;
 use crate::api::etcd::GrpcMetrics;
 use crate::api::http::{ApiListener, ClientRules, HttpApi};
-use crate::api::quic::QuicApi;
+use crate::api::quic::{QuicApi, size_limits};
 use crate::api::status_page;
 use crate::config::listeners::api_listeners;
 use crate::config::{Configuration, MemoryPlan};
@@ -98,6 +98,7 @@ pub(super) async fn listen(
         cluster: config.cluster.id.clone(),
         name: config.own_member().name.clone(),
         local: config.local_client_address(),
+        frame_bytes_min: size_limits(config.requests()).frame_bytes_max,
     };
     let quic = start_listener(config, handles, quic)?;
     links.serve_members(&quic);
@@ -212,20 +213,17 @@ fn cause_of(error: &transport::StartError) -> String {
 
 fn start_listener(config: &Configuration, handles: &Handles, api: QuicApi) -> Result<ClientListener, StartError> {
     let shared = handles.node.ledger.plan();
+    let defaults = ClientLimits::default();
+    // The largest response must fit, with its overhead.
+    let budget_bytes = handles.node.memory.in_flight.max(api.frame_bytes_min + 4096);
     let limits = ClientLimits {
         // The API decides about connections and watches once it knows their callers.
         connections_max: shared.capacity(Resource::NativeConnections) + HANDSHAKES_MAX,
         watches_total_max: 2 * shared.capacity(Resource::NativeWatches),
-        key_bytes_max: bytes(config.cluster.key_bytes_max),
-        value_bytes_max: bytes(config.cluster.value_bytes_max),
-        ..ClientLimits::default()
-    };
-    // The largest response must fit, with its overhead.
-    let budget_bytes = handles.node.memory.in_flight.max(limits.frame_bytes_max() + 4096);
-    let limits = ClientLimits {
+        request_bytes_max: defaults.request_bytes_max.max(api.frame_bytes_min),
         unread_bytes_max: budget_bytes,
-        reply_bytes_max: limits.reply_bytes_max.min(budget_bytes),
-        ..limits
+        reply_bytes_max: defaults.reply_bytes_max.min(budget_bytes),
+        ..defaults
     };
     ClientListener::start(config.listen_client(), handles.credentials(), limits, Arc::new(api)).map_err(|error| {
         StartError::Listen { address: config.listen_client(), what: "node.listen_client, UDP", cause: cause_of(&error) }

@@ -11,6 +11,7 @@ use replica::consensus::shutdown::ShuttingDown;
 use replica::disk::shutdown_note::ShutdownNote;
 use replica::errors::failure::NodeFailure;
 use tokio::sync::oneshot;
+use transport::Drain;
 
 /// A server that is shutting down.
 pub(super) struct Stopping(pub(super) Node);
@@ -20,7 +21,7 @@ impl Stopping {
     pub(super) async fn drain_at_once(mut self) {
         let api = self.close_api();
         self.0.inbox.push(Input::Draining);
-        tokio::join!(api, self.0.listeners.quic.drain_lingering(DRAIN_TIME_MAX));
+        tokio::join!(api, self.0.listeners.quic.drain(Drain::Lingering, DRAIN_TIME_MAX));
     }
 
     /// Closes the HTTPS port and ends the streams at once. The future waits for that port's open requests.
@@ -71,7 +72,7 @@ impl ShuttingDown for Stopping {
 
     async fn drain_all(&mut self) {
         self.0.inbox.push(Input::Draining);
-        self.0.listeners.quic.drain(DRAIN_TIME_MAX).await;
+        self.0.listeners.quic.drain(Drain::Prompt, DRAIN_TIME_MAX).await;
     }
 
     async fn stop(self, is_complete: bool) -> Result<(), NodeFailure> {

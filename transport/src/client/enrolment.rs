@@ -142,7 +142,7 @@ impl EnrollingClient {
     pub(crate) async fn serve(self, service: &dyn ClientService) {
         let EnrollingClient { connection, mut send, request } = self;
         let Ok(reply) =
-            timeout(REPLY_TIMEOUT, service.enrol_from(crate::quic::plain(connection.remote_address()), request)).await
+            timeout(REPLY_TIMEOUT, service.enrol(crate::quic::plain(connection.remote_address()), request)).await
         else {
             return;
         };

@@ -63,7 +63,7 @@ use prost::Message as _;
 use protocol::maintenance::MaintenanceRequest;
 use protocol::proto::client as wire;
 use protocol::proto::replica::ClientHello;
-use protocol::sharing::{Ledger, Plan, Resource, Source};
+use protocol::sharing::{Ledger, Source};
 use protocol::{Request, Response};
 use quinn::{Connection, SendStream, VarInt};
 use rustls::pki_types::CertificateDer;
@@ -106,11 +106,8 @@ pub trait ClientService: Send + Sync + 'static {
         Ok(Box::new(()))
     }
 
-    /// Returns the ledger and the counter of unread bytes, if the service owns that memory.
-    /// The ledger then replaces [`ClientLimits::request_bytes_total_max`].
-    fn memory(&self) -> Option<(Arc<Ledger>, Arc<AtomicUsize>)> {
-        None
-    }
+    /// Returns the ledger that is charged for the requests of all connections, and the counter of unread bytes.
+    fn memory(&self) -> (Arc<Ledger>, Arc<AtomicUsize>);
 
     /// Returns where to send the datagrams of a client that wants to reach this address through this
     /// node, if the address is that of a member. By default, nothing is relayed.
@@ -118,11 +115,8 @@ pub trait ClientService: Send + Sync + 'static {
         None
     }
 
-    /// Returns the current maximum sizes of a key and of a value, if they can change while the listener
-    /// runs. They then replace the sizes in [`ClientLimits`].
-    fn size_limits(&self) -> Option<(usize, usize)> {
-        None
-    }
+    /// Returns the limits on sizes, which may change while the listener runs.
+    fn size_limits(&self) -> SizeLimits;
 
     /// Checks the number of compares and operations in a transaction before it is decoded. By
     /// default, accepts any number.
@@ -155,29 +149,15 @@ pub trait ClientService: Send + Sync + 'static {
     /// Handles one watch. The service responds through the responder from a task of its own.
     fn watch(&self, client: &Identity, request: wire::WatchRequest, responder: WatchResponder);
 
-    /// Handles one maintenance request. By default, refuses it.
-    fn admin(&self, _client: &Identity, _request: protocol::proto::admin::Request) -> AdminReply {
+    /// Handles a maintenance request of any schema. By default, refuses it.
+    fn maintain(&self, _client: &Identity, _source: &Arc<Source>, _request: MaintenanceRequest) -> AdminReply {
         admin::unsupported()
-    }
-
-    /// Handles a maintenance request of any schema. By default, accepts only those for [`admin`](Self::admin).
-    fn maintain(&self, client: &Identity, _source: &Arc<Source>, request: MaintenanceRequest) -> AdminReply {
-        if let MaintenanceRequest::Admin(request) = request {
-            self.admin(client, request)
-        } else {
-            admin::unsupported()
-        }
     }
 
     /// Handles the request of a program that has a token and no certificate. By default, refuses
     /// it.
-    fn enrol(&self, _request: protocol::proto::admin::EnrolRequest) -> AdminReply {
+    fn enrol(&self, _address: SocketAddr, _request: protocol::proto::admin::EnrolRequest) -> AdminReply {
         admin::unsupported()
-    }
-
-    /// Like [`enrol`](Self::enrol), with the address of the program.
-    fn enrol_from(&self, _address: SocketAddr, request: protocol::proto::admin::EnrolRequest) -> AdminReply {
-        self.enrol(request)
     }
 }
 
@@ -191,11 +171,9 @@ pub struct ClientLimits {
     pub connections_max: usize,
     /// The maximum number of requests in flight on one connection, scans included. Default 4,096.
     pub requests_max: usize,
-    /// The maximum total size of requests in flight on one connection. One request of any allowed
-    /// size always fits. Default 32 MiB.
+    /// The maximum total size of requests in flight on one connection. A larger request
+    /// is in flight alone. Default 32 MiB.
     pub request_bytes_max: usize,
-    /// The maximum total size of requests in flight on all connections. Default 512 MiB.
-    pub request_bytes_total_max: usize,
     /// The maximum number of concurrent watches on one connection. Default 1,024, which is also the
     /// highest allowed value, because the number of streams is limited.
     pub watches_max: usize,
@@ -211,10 +189,6 @@ pub struct ClientLimits {
     /// The limit on the total size of replies that wait on one connection. Above this, reads are
     /// refused; above twice as much, writes no longer return previous values. Default 64 MiB.
     pub reply_bytes_max: usize,
-    /// The maximum size of a key. Default 4 KiB.
-    pub key_bytes_max: usize,
-    /// The maximum size of a value. Default 8 MiB.
-    pub value_bytes_max: usize,
 }
 
 impl Default for ClientLimits {
@@ -223,31 +197,39 @@ impl Default for ClientLimits {
             connections_max: 4096,
             requests_max: 4096,
             request_bytes_max: 32 << 20,
-            request_bytes_total_max: 512 << 20,
             watches_max: WATCHES_MAX,
             not_taken_max: Duration::from_secs(600),
             unread_bytes_max: 256 << 20,
             watches_total_max: 16 * WATCHES_MAX,
             reply_bytes_max: 64 << 20,
-            key_bytes_max: 4 << 10,
-            value_bytes_max: 8 << 20,
         }
     }
 }
 
-impl ClientLimits {
-    /// Returns the maximum size of a request body: two keys for the ends of a range, one value to
-    /// write, one value to compare with, and 4 KiB for everything else.
+/// Limits on the size of requests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SizeLimits {
+    /// The maximum size of a key.
+    pub key_bytes_max: usize,
+    /// The maximum size of a value.
+    pub value_bytes_max: usize,
+    /// The maximum size of a request body.
+    pub frame_bytes_max: usize,
+}
+
+impl SizeLimits {
+    /// Allows a request two keys for the ends of a range, one value to write, one value to compare with, and
+    /// 4 KiB for everything else.
     #[must_use]
-    pub fn frame_bytes_max(&self) -> usize {
-        2 * self.key_bytes_max + 2 * self.value_bytes_max + (4 << 10)
+    pub const fn new(key_bytes_max: usize, value_bytes_max: usize) -> SizeLimits {
+        let frame_bytes_max = 2 * key_bytes_max + 2 * value_bytes_max + (4 << 10);
+        SizeLimits { key_bytes_max, value_bytes_max, frame_bytes_max }
     }
 
-    /// Returns the maximum body size of a scan or watch request, which has a stream of its own: two
-    /// keys for the ends of the range, and 4 KiB for everything else.
+    /// Returns the maximum body size of a scan or watch request, which has no values.
     #[must_use]
     pub fn range_bytes_max(&self) -> usize {
-        2 * self.key_bytes_max + (4 << 10)
+        SizeLimits::new(self.key_bytes_max, 0).frame_bytes_max
     }
 }
 
@@ -271,22 +253,10 @@ pub(crate) struct ListenerShared {
 }
 
 impl ListenerShared {
-    /// Returns the limits with the current sizes of keys and values.
-    pub(crate) fn current_limits(&self) -> ClientLimits {
-        let sizes = self.service.size_limits();
-        sizes.map_or(self.limits, |(key_bytes_max, value_bytes_max)| ClientLimits {
-            key_bytes_max,
-            value_bytes_max,
-            ..self.limits
-        })
-    }
-
     /// Returns the permits that a request of this size takes. If the limit on values was raised, a request
     /// may exceed a whole budget. It then takes the whole budget.
     pub(crate) fn permits_for(&self, bytes: usize) -> usize {
-        bytes.min(
-            self.limits.frame_bytes_max().max(self.limits.request_bytes_max.min(self.limits.request_bytes_total_max)),
-        )
+        bytes.min(self.limits.request_bytes_max)
     }
 }
 
@@ -345,9 +315,7 @@ impl ClientListener {
             .map_err(|cause| StartError::Bind { address: bind, cause })?;
         let (entrance, tunnelled) = TcpEntrance::new(Protocol::Client, credentials)
             .map_err(|cause| StartError::Bind { address: bind, cause })?;
-        let request_bytes = limits.request_bytes_total_max.max(limits.frame_bytes_max());
-        let own_ledger = || Ledger::new(Plan::without_reserves().with_limit(Resource::Requests, request_bytes), ());
-        let (ledger, unread_bytes) = service.memory().unwrap_or_else(|| (Arc::new(own_ledger()), Arc::default()));
+        let (ledger, unread_bytes) = service.memory();
         let watches = Arc::new(Semaphore::new(limits.watches_total_max));
         let unread = Arc::new(Unread::new(limits.not_taken_max, limits.unread_bytes_max, unread_bytes));
         let draining = watch::Sender::new(None);
@@ -390,16 +358,7 @@ impl ClientListener {
 
     /// Accepts no more requests, and waits until the clients have received the replies to their
     /// pending requests, but no longer than `time_max`.
-    pub async fn drain(&self, time_max: Duration) {
-        self.drain_as(Drain::Prompt, time_max).await;
-    }
-
-    /// Like [`drain`](Self::drain), but also gives the clients a moment to read the ends of their scans and watches.
-    pub async fn drain_lingering(&self, time_max: Duration) {
-        self.drain_as(Drain::Lingering, time_max).await;
-    }
-
-    async fn drain_as(&self, drain: Drain, time_max: Duration) {
+    pub async fn drain(&self, drain: Drain, time_max: Duration) {
         self.draining.send_replace(Some(drain));
         // The outcome of the remaining writes is unknown to their clients.
         let _drained = tokio::time::timeout(time_max, self.draining.closed()).await;
@@ -464,7 +423,7 @@ async fn greet(shared: Arc<ListenerShared>, connection: Connection) -> Result<Ad
             slot,
         ));
     }
-    // Nodes of older versions forward requests to this port.
+    // A node that was removed learns of its removal on this port.
     let outcome =
         match tls::check_peer(&connection, &shared.credentials.identity().cluster, &[Role::Client, Role::Node]) {
             Ok(client) => hello(&shared, &connection, client).await,

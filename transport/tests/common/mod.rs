@@ -3,12 +3,12 @@
 
 use pki::{Authority, ClusterId, Identity, LEAF_VALIDITY, Validity};
 use protocol::proto::client as wire;
-use protocol::sharing::Source;
+use protocol::sharing::{Ledger, Plan, Resource, Source};
 use protocol::{Request, Response};
 use raft::NodeId;
 use raftkv_transport::{
     Activity, AnswerClosed, ClientLimits, ClientListener, ClientService, Credentials, EncodedWatchEvent, Responder,
-    ScanResponder, WatchResponder,
+    ScanResponder, SizeLimits, WatchResponder,
 };
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -49,6 +49,8 @@ pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
 /// value. Special keys make it keep or drop the responder.
 #[derive(Default)]
 pub(crate) struct Service {
+    /// Replaces the default limits of a cluster.
+    pub(crate) sizes: Mutex<Option<SizeLimits>>,
     pub(crate) activities: Mutex<Vec<Activity>>,
     pub(crate) kept: Mutex<Vec<Responder>>,
     /// Watches that are open.
@@ -65,6 +67,15 @@ impl ClientService for Service {
     fn admit_connection(&self, _: &Identity, _: &Source, activity: &Activity) -> Result<Box<dyn Send>, String> {
         self.activities.lock().unwrap().push(activity.clone());
         Ok(Box::new(()))
+    }
+
+    fn memory(&self) -> (Arc<Ledger>, Arc<AtomicUsize>) {
+        let plan = Plan::without_reserves().with_limit(Resource::Requests, 512 << 20);
+        (Arc::new(Ledger::new(plan, ())), Arc::default())
+    }
+
+    fn size_limits(&self) -> SizeLimits {
+        self.sizes.lock().unwrap().unwrap_or(SizeLimits::new(4 << 10, 8 << 20))
     }
 
     fn call(&self, _client: &Identity, request: Request, responder: Responder) {

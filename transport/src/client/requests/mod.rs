@@ -50,10 +50,10 @@ const WRITTEN_BYTES_MAX: usize = 64 << 10;
 /// When a client is told that its stream of requests is drained. The client then closes the connection, and loses
 /// whatever it has not read of its scans and watches.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Drain {
+pub enum Drain {
     /// After the last reply, because the client can continue on another node.
     Prompt,
-    /// After [`ACKNOWLEDGEMENT_TIMEOUT`], because a scan or a watch may end with an error that the client must see.
+    /// A moment later, because a scan or a watch may end with an error that the client must see.
     Lingering,
 }
 
@@ -169,7 +169,7 @@ pub(crate) async fn serve_connection(listener: Arc<ListenerShared>, greeted: Gre
         client,
         activity,
         requests: Arc::new(Semaphore::new(limits.requests_max)),
-        request_bytes: Semaphore::new(limits.request_bytes_max.max(limits.frame_bytes_max() + REQUEST_OVERHEAD_BYTES)),
+        request_bytes: Semaphore::new(limits.request_bytes_max),
         reply_bytes: AtomicUsize::new(0),
         watches: Arc::new(Semaphore::new(limits.watches_max)),
         admin: Arc::new(Semaphore::new(ADMIN_REQUESTS_MAX)),
@@ -317,7 +317,7 @@ async fn read_requests(
     reader: &mut FrameReader,
     mut first: Option<FirstEnvelope>,
 ) -> Result<(), StreamError> {
-    let frame_bytes_max = shared.listener.limits.frame_bytes_max();
+    let frame_bytes_max = shared.listener.service.size_limits().frame_bytes_max;
     loop {
         let envelope = match first.take() {
             Some(envelope) => envelope,
@@ -364,11 +364,11 @@ async fn read_requests(
     }
 }
 
-/// Accepts a frame that exceeds only the limit that the listener has started with.
+/// Accepts a frame that exceeds only the limit that the stream has started with.
 fn reconsider(listener: &ListenerShared, error: FrameError) -> Result<Option<Envelope>, FrameError> {
     if let FrameError::TooLarge { kind, request, length, .. } = error
         && let Ok(length) = u32::try_from(length)
-        && length as usize <= listener.current_limits().frame_bytes_max()
+        && length as usize <= listener.service.size_limits().frame_bytes_max
     {
         return Ok(Some(Envelope { length, kind, request }));
     }
@@ -376,8 +376,8 @@ fn reconsider(listener: &ListenerShared, error: FrameError) -> Result<Option<Env
 }
 
 fn too_large(length: u64, shared: &ConnectionShared) -> Response {
-    let limits = shared.listener.current_limits();
-    let (key, value, limit) = (limits.key_bytes_max, limits.value_bytes_max, limits.frame_bytes_max());
+    let limits = shared.listener.service.size_limits();
+    let (key, value, limit) = (limits.key_bytes_max, limits.value_bytes_max, limits.frame_bytes_max);
     Response::Error(wire::Error {
         code: ErrorCode::TooLarge.into(),
         message: format!(

@@ -25,8 +25,8 @@ pub(super) async fn serve_stream(
     receive: RecvStream,
 ) {
     let mut reader = FrameReader::new(receive);
-    let limits = shared.listener.current_limits();
-    match reader.envelope(limits.frame_bytes_max()).await {
+    let limits = shared.listener.service.size_limits();
+    match reader.envelope(limits.frame_bytes_max).await {
         Ok(Some(envelope)) if envelope.kind == kind::ADMIN => serve_admin(shared, send, reader, envelope).await,
         // The limit on values may be smaller than a certificate.
         Err(FrameError::TooLarge { kind: kind::ADMIN, request, length, .. }) => {
@@ -55,7 +55,7 @@ pub(super) async fn serve_stream(
 
 async fn serve_admin(shared: Arc<ConnectionShared>, send: SendStream, mut reader: FrameReader, envelope: Envelope) {
     let (listener, length) = (&shared.listener, envelope.length as usize);
-    let bytes_max = listener.current_limits().frame_bytes_max() + admin::STEP_EXCESS_BYTES_MAX;
+    let bytes_max = listener.service.size_limits().frame_bytes_max + admin::STEP_EXCESS_BYTES_MAX;
     if length > bytes_max {
         let text = format!("a maintenance request can have at most {bytes_max} bytes");
         return refuse_stream(send, envelope.request, stream_error(ErrorCode::TooLarge, text)).await;
