@@ -20,8 +20,8 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use transport::{
-    ClientConnection, ClientLimits, ClientListener, ClientService, Credentials, Inbound, PeerConfig, PeerLimits,
-    PeerLinks, PeerTransport, Responder, ScanResponder, SendError, SizeLimits, WatchResponder,
+    ClientConnection, ClientLimits, ClientListener, ClientService, Credentials, Inbound, PathOrder, PeerConfig,
+    PeerLimits, PeerLinks, PeerTransport, Responder, ScanResponder, SendError, SizeLimits, WatchResponder,
 };
 
 const VALUE_BYTES: usize = 300;
@@ -104,6 +104,8 @@ async fn messages(authority: &Authority, payload_bytes: usize, duration: Duratio
             credentials: credentials(authority, &issued),
             limits: PeerLimits::default(),
             snapshots: None,
+            introductions: None,
+            order: PathOrder::UdpFirst,
         };
         let handler = move |inbound| {
             if let Inbound::Message { .. } = inbound {
@@ -123,7 +125,7 @@ async fn messages(authority: &Authority, payload_bytes: usize, duration: Duratio
         let entry = Entry { term: Term(1), index: LogIndex(1), kind: EntryKind::Command, payload: payload.clone() };
         let body =
             Body::Append { previous: LogPosition::default(), commit: LogIndex(0), read_round: 0, entries: vec![entry] };
-        match first.send(NodeId(2), Message::new(Term(1), body)) {
+        match first.send(NodeId(2), Message::new(Term(1), body), Bytes::new()) {
             Ok(()) => {}
             Err(SendError::Full { .. }) => tokio::task::yield_now().await,
             Err(other) => panic!("{other}"),

@@ -34,9 +34,7 @@ pub use peer::snapshot::fetch::{FetchConfig, FetchError, FetchedSnapshot, Snapsh
 pub use peer::snapshot::{
     FILE_NAME_BYTES_MAX, OpenSnapshot, SNAPSHOT_FILES_MAX, SnapshotFile, SnapshotSource, describe_directory,
 };
-pub use peer::{
-    Inbound, InboundHandler, PeerConfig, PeerCounts, PeerLimits, PeerLinks, PeerTransport, SendError, VoteHandler,
-};
+pub use peer::{Inbound, InboundHandler, PeerConfig, PeerCounts, PeerLimits, PeerLinks, PeerTransport, SendError};
 pub use quic::error::{ConnectError, RefusalCode, StartError};
 pub use quic::frame::{ENVELOPE_BYTES, FRAME_VERSION};
 pub use quic::https::{

@@ -7,11 +7,12 @@ use pki::{Authority, Certificate, Identity, LEAF_VALIDITY, Validity};
 use protocol::{InboundPermit, PeerSet};
 use raft::{Body, Entry, EntryKind, LogIndex, LogPosition, Message, NodeId, Term};
 use raftkv_transport::{
-    Credentials, FetchConfig, FetchError, Inbound, OpenSnapshot, PeerConfig, PeerLimits, PeerLinks, PeerTransport,
-    Revocations, SendError, SnapshotClient, SnapshotSource, describe_directory,
+    Credentials, FetchConfig, FetchError, Inbound, OpenSnapshot, PathOrder, PeerConfig, PeerLimits, PeerLinks,
+    PeerTransport, Revocations, SendError, SnapshotClient, SnapshotSource, describe_directory,
 };
 use rustls::NamedGroup;
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -29,12 +30,13 @@ struct Inbox {
 impl Inbox {
     fn take(&self, inbound: Inbound) {
         match inbound {
-            Inbound::Message { from, message, permit } => {
+            Inbound::Message { from, message, permit, .. } => {
                 if self.keep_permits {
                     self.permits.lock().unwrap().push(permit);
                 }
                 self.messages.lock().unwrap().push((from, message));
             }
+            Inbound::Replica { .. } => panic!("these tests send only the messages of Raft"),
             Inbound::Format { peer, format_max } => {
                 self.formats.lock().unwrap().insert(peer, format_max);
             }
@@ -79,6 +81,8 @@ fn start(
         credentials: setup.credentials.unwrap_or_else(|| node(authority, id)),
         limits: setup.limits,
         snapshots: setup.snapshots,
+        introductions: None,
+        order: PathOrder::UdpFirst,
     };
     let deadline = Instant::now() + crate::common::DEADLINE;
     loop {
@@ -139,8 +143,8 @@ async fn messages_arrive_in_order_per_lane_with_the_sender_of_the_certificate() 
     assert_eq!(negotiated.alpn, b"raftkv-peer/1");
     assert_eq!(negotiated.peer, Identity::node(authority.cluster().clone(), NodeId(2)));
     for number in 1..=1000 {
-        first.send(NodeId(2), vote(number)).unwrap();
-        first.send(NodeId(2), append(number, 300)).unwrap();
+        first.send(NodeId(2), vote(number), Bytes::new()).unwrap();
+        first.send(NodeId(2), append(number, 300), Bytes::new()).unwrap();
     }
     until("everything has arrived", || inbox.len() == 2000).await;
     let messages = inbox.messages.lock().unwrap();
@@ -151,7 +155,7 @@ async fn messages_arrive_in_order_per_lane_with_the_sender_of_the_certificate() 
         assert_eq!(votes[number as usize - 1].1, vote(number));
         assert_eq!(appends[number as usize - 1].1, append(number, 300));
     }
-    assert_eq!(first.send(NodeId(3), vote(1)), Err(SendError::UnknownPeer { to: NodeId(3) }));
+    assert_eq!(first.send(NodeId(3), vote(1), Bytes::new()), Err(SendError::UnknownPeer { to: NodeId(3) }));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -159,13 +163,13 @@ async fn a_link_reconnects_after_the_peer_restarts() {
     let authority = authority("main");
     let [one, two] = free_ports();
     let (first, links) = start(&authority, 1, one, &[(2, two)], Setup::default());
-    assert_eq!(first.send(NodeId(2), vote(1)), Err(SendError::NotConnected { to: NodeId(2) }));
+    assert_eq!(first.send(NodeId(2), vote(1), Bytes::new()), Err(SendError::NotConnected { to: NodeId(2) }));
     for life in 1..=3u64 {
         let (second, inbox) = start(&authority, 2, two, &[(1, one)], Setup::default());
         until("connected", || first.is_connected(NodeId(2))).await;
         until("a message gets through", || {
             // Messages are rejected until the old connection has been closed.
-            let _refused = first.send(NodeId(2), vote(life));
+            let _refused = first.send(NodeId(2), vote(life), Bytes::new());
             inbox.messages.lock().unwrap().contains(&(NodeId(1), vote(life)))
         })
         .await;
@@ -194,11 +198,12 @@ async fn links_follow_the_members_while_they_run() {
     first.set_peers(peer_set(&[(1, one), (2, moved), (3, three)]));
     let (_second, moved_inbox) = start(&authority, 2, moved, &everybody, Setup::default());
     until("the member that moved is connected", || first.is_connected(NodeId(2))).await;
-    first.send(NodeId(2), vote(1)).unwrap();
+    first.send(NodeId(2), vote(1), Bytes::new()).unwrap();
     until("it is reached", || moved_inbox.len() == 1).await;
 
     // A removed node that keeps its link for a moment is told of its removal when it dials again.
     third.close().await;
+    drop(third);
     first.set_peers(PeerSet { leaving: [NodeId(3)].into(), ..peer_set(&[(1, one), (2, moved), (3, three)]) });
     let (third, inbox) = start(&authority, 3, three, &everybody, Setup::default());
     until("it is told in the Hello", || third.reception().borrow().turned_away_by() == Some(NodeId(1))).await;
@@ -206,9 +211,9 @@ async fn links_follow_the_members_while_they_run() {
 
     // A message sent before the removal still arrives. Then the removed node's connection is
     // closed.
-    first.send(NodeId(3), vote(2)).unwrap();
+    first.send(NodeId(3), vote(2), Bytes::new()).unwrap();
     first.set_peers(PeerSet { id_max: NodeId(3), ..peer_set(&[(1, one), (2, moved)]) });
-    assert_eq!(first.send(NodeId(3), vote(3)), Err(SendError::UnknownPeer { to: NodeId(3) }));
+    assert_eq!(first.send(NodeId(3), vote(3), Bytes::new()), Err(SendError::UnknownPeer { to: NodeId(3) }));
     until("the last word has arrived", || inbox.messages.lock().unwrap().contains(&(NodeId(1), vote(2)))).await;
     until("the removed node is let go", || !third.is_connected(NodeId(1))).await;
     until("it is told why", || third.reception().borrow().turned_away_by() == Some(NodeId(1))).await;
@@ -232,7 +237,7 @@ async fn a_node_that_listens_on_ipv4_dials_a_peer_on_ipv6() {
     let (first, _) = start(&authority, 1, one, &[(2, two)], Setup::default());
     let (second, inbox) = start(&authority, 2, two, &[(1, one)], Setup::default());
     until("both are connected", || first.is_connected(NodeId(2)) && second.is_connected(NodeId(1))).await;
-    first.send(NodeId(2), vote(1)).unwrap();
+    first.send(NodeId(2), vote(1), Bytes::new()).unwrap();
     until("a message arrives", || inbox.len() == 1).await;
 }
 
@@ -261,13 +266,13 @@ async fn a_node_answers_a_member_that_it_does_not_know() {
     let authority = authority("main");
     let [joining, leading] = free_ports();
     let (knows_nobody, inbox) = start(&authority, 1, joining, &[], Setup::default());
-    assert_eq!(knows_nobody.send(NodeId(4), vote(1)), Err(SendError::UnknownPeer { to: NodeId(4) }));
+    assert_eq!(knows_nobody.send(NodeId(4), vote(1), Bytes::new()), Err(SendError::UnknownPeer { to: NodeId(4) }));
     let (leader, answers) = start(&authority, 4, leading, &[(1, joining), (4, leading)], Setup::default());
     until("both directions stand", || leader.is_connected(NodeId(1)) && knows_nobody.is_connected(NodeId(4))).await;
     assert_eq!(knows_nobody.address_of(NodeId(4)), Some(leading.to_string()));
-    leader.send(NodeId(1), append(1, 10)).unwrap();
+    leader.send(NodeId(1), append(1, 10), Bytes::new()).unwrap();
     until("it is spoken to", || inbox.len() == 1).await;
-    knows_nobody.send(NodeId(4), vote(2)).unwrap();
+    knows_nobody.send(NodeId(4), vote(2), Bytes::new()).unwrap();
     until("it answers", || answers.len() == 1).await;
 
     knows_nobody.set_peers(peer_set(&[(1, joining), (4, leading)]));
@@ -291,7 +296,7 @@ async fn a_slow_receiver_blocks_the_sender_and_loses_nothing() {
     let mut full_since = None;
     // When the queue stays full for a while, QUIC's buffers are full too.
     while full_since.is_none_or(|since: Instant| since.elapsed() < Duration::from_millis(300)) {
-        match first.send(NodeId(2), append(sent + 1, 100_000)) {
+        match first.send(NodeId(2), append(sent + 1, 100_000), Bytes::new()) {
             Ok(()) => {
                 sent += 1;
                 full_since = None;
@@ -306,7 +311,7 @@ async fn a_slow_receiver_blocks_the_sender_and_loses_nothing() {
     }
     assert!(inbox.len() <= 10, "{} messages were delivered into room for ten", inbox.len());
     assert!(first.counts().refused_full > 0);
-    first.send(NodeId(2), vote(1)).expect("the other stream is free");
+    first.send(NodeId(2), vote(1), Bytes::new()).expect("the other stream is free");
     until("all that was taken arrives", || {
         inbox.permits.lock().unwrap().clear();
         inbox.len() as u64 == sent + 1
@@ -322,10 +327,10 @@ async fn an_oversized_message_closes_the_connection_and_is_counted() {
     let limits = PeerLimits { frame_bytes_max: 10_000, ..PeerLimits::default() };
     let (second, inbox) = start(&authority, 2, two, &[(1, one)], Setup { limits, ..Setup::default() });
     until("connected", || first.is_connected(NodeId(2))).await;
-    first.send(NodeId(2), append(1, 20_000)).unwrap();
+    first.send(NodeId(2), append(1, 20_000), Bytes::new()).unwrap();
     until("it is counted", || second.counts().malformed == 1).await;
     until("the link is up again", || first.counts().connects == 2 && first.is_connected(NodeId(2))).await;
-    first.send(NodeId(2), append(1, 5_000)).unwrap();
+    first.send(NodeId(2), append(1, 5_000), Bytes::new()).unwrap();
     until("a smaller one arrives", || inbox.len() == 1).await;
 }
 
@@ -370,6 +375,8 @@ fn fetcher(authority: &Authority) -> SnapshotClient {
 
 fn fetcher_with(credentials: Credentials, bytes_per_second: Option<u64>) -> SnapshotClient {
     SnapshotClient::new(FetchConfig {
+        settings: None,
+        order: PathOrder::UdpFirst,
         credentials,
         settings_digest: 7,
         format_max: 8,
@@ -390,7 +397,7 @@ async fn snapshot_is_fetched_resumed_verified_and_released() {
     let setup = Setup { snapshots: Some(source.clone()), ..Setup::default() };
     let (links, _) = start(&authority, 1, loopback(), &[(2, two)], setup);
     let address = links.local_address().unwrap().to_string();
-    let fetch = async |at_least| fetcher(&authority).fetch(NodeId(1), &address, at_least, into.path()).await;
+    let fetch = async |at_least| fetcher(&authority).fetch(NodeId(1), &address, at_least, into.path(), pending()).await;
 
     // An earlier attempt has left a part of one file, and a file that does not belong to the
     // snapshot.
@@ -439,10 +446,10 @@ async fn a_corrupt_snapshot_is_refused() {
     let setup = Setup { snapshots: Some(Arc::new(Liar(source))), ..Setup::default() };
     let (links, _) = start(&authority, 1, loopback(), &[(2, two)], setup);
     let address = links.local_address().unwrap().to_string();
-    let error = fetcher(&authority).fetch(NodeId(1), &address, at(0, 0), into.path()).await.unwrap_err();
+    let error = fetcher(&authority).fetch(NodeId(1), &address, at(0, 0), into.path(), pending()).await.unwrap_err();
     assert!(matches!(&error, FetchError::Corrupt { path, .. } if path.ends_with("000001.sst")), "{error}");
     assert!(!into.path().join("000001.sst").exists(), "what is wrong is not kept");
-    let error = fetcher(&authority).fetch(NodeId(3), &address, at(0, 0), into.path()).await.unwrap_err();
+    let error = fetcher(&authority).fetch(NodeId(3), &address, at(0, 0), into.path(), pending()).await.unwrap_err();
     assert!(matches!(error, FetchError::Connect(_)), "the wrong node was taken: {error}");
 }
 
@@ -490,7 +497,7 @@ async fn a_revocation_list_on_either_side_ends_a_snapshot_transfer() {
         let setup = Setup { snapshots: Some(source), credentials: Some(server), ..Setup::default() };
         let (links, _) = start(&authority, 1, loopback(), &[(2, free_ports::<1>()[0])], setup);
         let address = links.local_address().unwrap().to_string();
-        let fetch = || fetcher.fetch(NodeId(1), &address, at(3, 40), into.path());
+        let fetch = || fetcher.fetch(NodeId(1), &address, at(3, 40), into.path(), pending());
 
         let revoke = async {
             until("the transfer has begun", || into.path().join("000001.sst").exists()).await;

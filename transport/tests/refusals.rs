@@ -9,8 +9,8 @@ use protocol::PeerSet;
 use protocol::proto::client::{self as wire, ErrorCode};
 use raft::NodeId;
 use raftkv_transport::{
-    ClientConnection, ClientLimits, ConnectError, CredentialPaths, Credentials, Inbound, PeerConfig, PeerLimits,
-    PeerLinks, RefusalCode, after,
+    ClientConnection, ClientLimits, ConnectError, CredentialPaths, Credentials, Inbound, PathOrder, PeerConfig,
+    PeerLimits, PeerLinks, RefusalCode, after,
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -38,6 +38,8 @@ fn links(credentials: &Credentials, peers: Vec<(NodeId, String)>, settings_diges
         credentials: credentials.clone(),
         limits: PeerLimits::default(),
         snapshots: None,
+        introductions: None,
+        order: PathOrder::UdpFirst,
     };
     PeerLinks::start(config, Arc::new(|_: Inbound| {})).unwrap()
 }

@@ -35,7 +35,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use storage::wal::PurgeStep;
 use tokio::sync::{mpsc, watch};
-use transport::PeerTransport;
+use transport::{PeerLinks, PeerTransport};
 
 /// A notice for a peer that has lost entries that it had acknowledged.
 pub(crate) struct LostLog {
@@ -56,7 +56,7 @@ pub(crate) struct ThreadHost {
     /// The state for reads.
     pub(crate) shared: Arc<SharedState>,
     /// The links to the peers.
-    pub(crate) links: Arc<dyn PeerTransport>,
+    pub(crate) links: Arc<PeerLinks>,
     /// The driver's inbox, which receives the results.
     pub(crate) inbox: Inbox,
     /// Fetches snapshots.
@@ -108,7 +108,7 @@ impl Host for ThreadHost {
     }
 
     fn send_signed(&mut self, to: NodeId, message: Message, signed_vote: Bytes) {
-        if let Err(error) = self.links.send_signed(to, message, signed_vote) {
+        if let Err(error) = self.links.send(to, message, signed_vote) {
             tracing::trace!(%error, "a message was not sent");
             self.metrics.send_failures.get_or_create(&crate::metrics::peer_label(to)).inc();
             self.inbox.push(Input::Unreachable { peer: to });
@@ -291,19 +291,19 @@ impl Host for ThreadHost {
             "current membership"
         );
         let has_removals = self.linked.lock().follow(view.peers.clone(), crate::clock::uptime());
-        set_links(&self.linked, &*self.links);
+        set_links(&self.linked, &self.links);
         if has_removals {
             let (links, linked) = (self.links.clone(), self.linked.clone());
             self.snapshots.runtime.spawn(async move {
                 tokio::time::sleep(REMOVED_LINK_GRACE).await;
-                set_links(&linked, &*links);
+                set_links(&linked, &links);
             });
         }
     }
 }
 
 /// Holds the lock while it updates the links, so that the newest membership wins.
-fn set_links(linked: &Mutex<LinkedMembers>, links: &dyn PeerTransport) {
+fn set_links(linked: &Mutex<LinkedMembers>, links: &PeerLinks) {
     let mut linked = linked.lock();
     links.set_peers(linked.links(crate::clock::uptime()));
 }

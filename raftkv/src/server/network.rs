@@ -30,7 +30,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use transport::{
     ClientLimits, ClientListener, Credentials, FetchConfig, HANDSHAKES_MAX, Inbound, InboundHandler, PeerConfig,
-    PeerLimits, PeerLinks, SnapshotClient, VoteHandler,
+    PeerLimits, PeerLinks, SnapshotClient,
 };
 
 /// Larger snapshots are not fetched.
@@ -62,8 +62,6 @@ pub(super) fn connect_to_peers(
     )
     .map_err(|source| StartError::Directory { path: recovered.outgoing.clone(), source })?;
     let links = Arc::new(driver_thread.adopt(|| start_links(config, recovered, handles, snapshots))?);
-    let inbox = handles.node.inbox.clone();
-    links.serve_replicas(move |from, message, permit| inbox.push(Input::Replica { from, message, permit }));
     if let Some(peer) = recovered.refusal.refuser() {
         links.recall_refusal(peer);
     }
@@ -164,7 +162,7 @@ fn start_links(
     snapshots: LocalSnapshots,
 ) -> Result<PeerLinks, StartError> {
     let (node, metrics, audit) = (&handles.node, handles.metrics.clone(), recovered.audit.clone());
-    let (inbox, to_driver) = (node.inbox.clone(), node.inbox.clone());
+    let inbox = node.inbox.clone();
     let settings = node.settings.clone();
     let judge = IncarnationChecker {
         directories: recovered.directories.clone(),
@@ -173,16 +171,18 @@ fn start_links(
         inbox: node.inbox.clone(),
         failures: node.failures.clone(),
     };
-    let votes: VoteHandler = Arc::new(move |from, bytes| {
-        let Some(signed) = SignedVote::decode(&bytes).filter(|signed| signed.vote().voter == from.0) else { return };
-        audit.votes.keep(signed.clone());
-        to_driver.push(Input::SignedVote { from, vote: Box::new(signed) });
-    });
     let handler: InboundHandler = Arc::new(move |inbound| match inbound {
-        Inbound::Message { from, message, permit } => {
+        Inbound::Message { from, message, signed_vote, permit } => {
+            if !signed_vote.is_empty()
+                && let Some(signed) = SignedVote::decode(&signed_vote).filter(|signed| signed.vote().voter == from.0)
+            {
+                audit.votes.keep(signed.clone());
+                inbox.push(Input::SignedVote { from, vote: Box::new(signed) });
+            }
             metrics.round_trips.heard(from, &message);
             inbox.push(Input::Message { from, message, permit });
         }
+        Inbound::Replica { from, message, permit } => inbox.push(Input::Replica { from, message, permit }),
         Inbound::Format { peer, format_max } => inbox.push(Input::PeerFormat { peer, format_max }),
         Inbound::Connected(_) => {}
         Inbound::Disconnected(peer) => inbox.push(Input::Unreachable { peer }),
@@ -197,9 +197,13 @@ fn start_links(
         credentials: handles.credentials().clone(),
         limits: peer_limits(config, &node.memory),
         snapshots: Some(Arc::new(snapshots)),
+        introductions: Some(Arc::new(judge)),
+        order: node.peer_paths,
     };
-    PeerLinks::start_on(node.peer_paths, peers, handler, votes, Some(Arc::new(judge))).map_err(|error| {
-        StartError::Listen { address: config.listen_peer(), what: "node.listen_peer, UDP", cause: cause_of(&error) }
+    PeerLinks::start(peers, handler).map_err(|error| StartError::Listen {
+        address: config.listen_peer(),
+        what: "node.listen_peer, UDP",
+        cause: cause_of(&error),
     })
 }
 
@@ -291,7 +295,7 @@ pub(super) fn snapshot_client(config: &Configuration, credentials: &Credentials)
         bytes_max: SNAPSHOT_BYTES_MAX,
         bytes_per_second: None,
         timeout: SNAPSHOT_TIMEOUT,
+        settings: Some(config.listed_settings()),
+        order: config.network.peer_paths(),
     })
-    .with_settings(config.listed_settings())
-    .with_paths(config.network.peer_paths())
 }

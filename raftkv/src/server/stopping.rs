@@ -92,7 +92,7 @@ impl ShuttingDown for Stopping {
         });
         joined.await.expect("joining threads does not panic");
         server.listeners.quic.close().await;
-        server.links.close_shared().await;
+        server.links.close().await;
         drop(server.links);
         server.driver_thread.stop().await;
         let outcome = server.failures.try_recv().map_or(Ok(()), Err);

@@ -117,7 +117,7 @@ async fn check_and_greet(
         format_max: shared.format_max,
     };
     let incarnation = shared.introductions.as_ref().and_then(|introductions| introductions.incarnation());
-    let settings = shared.introductions.as_ref().and_then(|introductions| introductions.settings());
+    let settings = shared.introductions.as_ref().map(|introductions| introductions.settings());
     let (reply, verdict) = greet(connection, &hello, Introduction { incarnation, settings }, address, peer).await?;
     if let Some(introductions) = &shared.introductions {
         introductions.judged(peer, verdict);

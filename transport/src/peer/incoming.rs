@@ -139,7 +139,7 @@ async fn hello(
     let introduction = Introduction::decode(body.clone()).map_err(|cause| protocol(cause.to_string()))?;
     let hello = wire::Hello::decode(body).map_err(|cause| protocol(cause.to_string()))?;
     let shared = &incoming.shared;
-    let settings = shared.introductions.as_ref().and_then(|introductions| introductions.settings());
+    let settings = shared.introductions.as_ref().map(|introductions| introductions.settings());
     if let Some((introductions, settings)) = shared.introductions.as_ref().zip(introduction.settings.as_ref()) {
         introductions.heard_settings(peer, settings);
     }
@@ -285,19 +285,13 @@ async fn read_messages(
 }
 
 fn deliver(shared: &Shared, from: NodeId, frame: Frame, permit: InboundPermit) -> Result<(), MalformedMessage> {
-    if frame.kind == kind::REPLICA_MESSAGE {
-        let message = ReplicaMessage::decode(frame.body)?;
-        if let Some(handler) = shared.replica.get() {
-            handler(from, message, permit);
-        }
-        return Ok(());
-    }
-    let mut decoded = wire::Message::decode(frame.body)?;
-    let signed_vote = std::mem::take(&mut decoded.signed_vote);
-    let message = convert::from_wire(decoded)?;
-    if !signed_vote.is_empty() {
-        (shared.votes)(from, signed_vote);
-    }
-    (shared.handler)(Inbound::Message { from, message, permit });
+    let inbound = if frame.kind == kind::REPLICA_MESSAGE {
+        Inbound::Replica { from, message: ReplicaMessage::decode(frame.body)?, permit }
+    } else {
+        let mut decoded = wire::Message::decode(frame.body)?;
+        let signed_vote = std::mem::take(&mut decoded.signed_vote);
+        Inbound::Message { from, message: convert::from_wire(decoded)?, signed_vote, permit }
+    };
+    (shared.handler)(inbound);
     Ok(())
 }

@@ -24,13 +24,11 @@ pub trait Introductions: Send + Sync + 'static {
     /// Receives a peer's verdict on this node. Must not block.
     fn judged(&self, by: NodeId, verdict: Verdict);
 
-    /// Returns the settings of this node. Without them, only the digests of the settings are compared.
-    fn settings(&self) -> Option<Settings> {
-        None
-    }
+    /// Returns the settings of this node.
+    fn settings(&self) -> Settings;
 
     /// Receives the settings of a peer that tries to connect. Must not block.
-    fn heard_settings(&self, _peer: NodeId, _settings: &Settings) {}
+    fn heard_settings(&self, peer: NodeId, settings: &Settings);
 }
 
 /// One side of a comparison of settings.

@@ -14,6 +14,7 @@
 //! encoding.
 
 use crate::peer::{Inbound, InboundHandler, PeerTransport, SendError};
+use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use protocol::InboundPermit;
 use protocol::PeerSet;
@@ -45,6 +46,8 @@ pub struct Pending {
     pub to: NodeId,
     /// The message.
     pub message: Message,
+    /// The sender's signed vote, or nothing.
+    pub signed_vote: Bytes,
 }
 
 /// The network between nodes in one process.
@@ -161,7 +164,12 @@ impl MemoryHub {
         };
         if let Some(handler) = handler {
             let permit = InboundPermit::unmetered();
-            handler(Inbound::Message { from: pending.from, message: pending.message, permit });
+            handler(Inbound::Message {
+                from: pending.from,
+                message: pending.message,
+                signed_vote: pending.signed_vote,
+                permit,
+            });
         }
         true
     }
@@ -207,7 +215,7 @@ pub struct MemoryTransport {
 }
 
 impl PeerTransport for MemoryTransport {
-    fn send(&self, to: NodeId, message: Message) -> Result<(), SendError> {
+    fn send(&self, to: NodeId, message: Message, signed_vote: Bytes) -> Result<(), SendError> {
         let mut state = self.hub.lock();
         if !state.has_link(self.id, to) {
             return Err(SendError::UnknownPeer { to });
@@ -221,7 +229,7 @@ impl PeerTransport for MemoryTransport {
         if in_transit >= state.queue_max {
             return Err(SendError::Full { to });
         }
-        state.queue.push_back(Pending { from: self.id, to, message });
+        state.queue.push_back(Pending { from: self.id, to, message, signed_vote });
         Ok(())
     }
 
@@ -248,6 +256,7 @@ mod tests {
                     Arc::new(move |inbound| {
                         let line = match inbound {
                             Inbound::Message { from, message, .. } => format!("{from}>{id} t{}", message.term),
+                            Inbound::Replica { .. } => panic!("the hub carries only the messages of Raft"),
                             Inbound::Connected(peer) => format!("{id} up {peer}"),
                             Inbound::Format { peer, format_max } => format!("{id} hears {peer} f{format_max}"),
                             Inbound::Disconnected(peer) => format!("{id} down {peer}"),
@@ -272,9 +281,9 @@ mod tests {
     fn messages_arrive_in_order_and_only_when_delivered() {
         let (hub, nodes, log) = hub_of(2, 10);
         assert_eq!(taken(&log), ["1 up 2", "2 up 1"]);
-        nodes[0].send(NodeId(2), message(1)).unwrap();
-        nodes[1].send(NodeId(1), message(2)).unwrap();
-        nodes[0].send(NodeId(2), message(3)).unwrap();
+        nodes[0].send(NodeId(2), message(1), Bytes::new()).unwrap();
+        nodes[1].send(NodeId(1), message(2), Bytes::new()).unwrap();
+        nodes[0].send(NodeId(2), message(3), Bytes::new()).unwrap();
         assert!(taken(&log).is_empty());
         assert_eq!(hub.deliver_all(100), 3);
         assert_eq!(taken(&log), ["1>2 t1", "2>1 t2", "1>2 t3"]);
@@ -283,12 +292,12 @@ mod tests {
     #[test]
     fn a_partition_cuts_both_ways_and_heals() {
         let (hub, nodes, log) = hub_of(3, 10);
-        nodes[0].send(NodeId(2), message(1)).unwrap();
+        nodes[0].send(NodeId(2), message(1), Bytes::new()).unwrap();
         taken(&log);
         hub.partition(&[&[NodeId(1)], &[NodeId(2), NodeId(3)]]);
         assert_eq!(taken(&log), ["1 down 2", "1 down 3", "2 down 1", "3 down 1"]);
-        assert_eq!(nodes[0].send(NodeId(2), message(2)), Err(SendError::NotConnected { to: NodeId(2) }));
-        nodes[1].send(NodeId(3), message(3)).unwrap();
+        assert_eq!(nodes[0].send(NodeId(2), message(2), Bytes::new()), Err(SendError::NotConnected { to: NodeId(2) }));
+        nodes[1].send(NodeId(3), message(3), Bytes::new()).unwrap();
         hub.heal();
         taken(&log);
         hub.deliver_all(100);
@@ -301,8 +310,8 @@ mod tests {
         taken(&log);
         hub.set_link(NodeId(1), NodeId(2), Link::Held);
         hub.set_link(NodeId(2), NodeId(1), Link::Lossy);
-        nodes[0].send(NodeId(2), message(1)).unwrap();
-        nodes[1].send(NodeId(1), message(2)).unwrap();
+        nodes[0].send(NodeId(2), message(1), Bytes::new()).unwrap();
+        nodes[1].send(NodeId(1), message(2), Bytes::new()).unwrap();
         assert_eq!(hub.deliver_all(100), 0);
         hub.set_link(NodeId(1), NodeId(2), Link::Up);
         assert_eq!(hub.deliver_all(100), 1);
@@ -319,36 +328,36 @@ mod tests {
         // Node 3 is joining, and knows no members.
         nodes[2].set_peers(peers(&[]));
         taken(&log);
-        assert_eq!(nodes[0].send(NodeId(3), message(1)), Err(SendError::UnknownPeer { to: NodeId(3) }));
-        assert_eq!(nodes[2].send(NodeId(1), message(1)), Err(SendError::UnknownPeer { to: NodeId(1) }));
+        assert_eq!(nodes[0].send(NodeId(3), message(1), Bytes::new()), Err(SendError::UnknownPeer { to: NodeId(3) }));
+        assert_eq!(nodes[2].send(NodeId(1), message(1), Bytes::new()), Err(SendError::UnknownPeer { to: NodeId(1) }));
         nodes[0].set_peers(peers(&[1, 2, 3]));
-        nodes[0].send(NodeId(3), message(2)).unwrap();
-        nodes[2].send(NodeId(1), message(3)).expect("who is reached can answer");
+        nodes[0].send(NodeId(3), message(2), Bytes::new()).unwrap();
+        nodes[2].send(NodeId(1), message(3), Bytes::new()).expect("who is reached can answer");
         // Node 2 does not know node 3 yet.
         nodes[2].set_peers(peers(&[1, 2, 3]));
-        nodes[2].send(NodeId(2), message(4)).unwrap();
-        nodes[1].send(NodeId(3), message(5)).unwrap();
+        nodes[2].send(NodeId(2), message(4), Bytes::new()).unwrap();
+        nodes[1].send(NodeId(3), message(5), Bytes::new()).unwrap();
         hub.deliver_all(100);
         assert_eq!(taken(&log), ["1>3 t2", "3>1 t3", "3>2 t4", "2>3 t5"]);
         // Node 2 is removed, and nodes that know this ignore it.
         nodes[0].set_peers(peers(&[1, 3]));
-        nodes[1].send(NodeId(1), message(6)).unwrap();
-        nodes[1].send(NodeId(3), message(7)).unwrap();
+        nodes[1].send(NodeId(1), message(6), Bytes::new()).unwrap();
+        nodes[1].send(NodeId(3), message(7), Bytes::new()).unwrap();
         hub.deliver_all(100);
         assert_eq!(taken(&log), ["2>3 t7"]);
-        assert_eq!(nodes[0].send(NodeId(2), message(8)), Err(SendError::UnknownPeer { to: NodeId(2) }));
+        assert_eq!(nodes[0].send(NodeId(2), message(8), Bytes::new()), Err(SendError::UnknownPeer { to: NodeId(2) }));
     }
 
     #[test]
     fn a_full_link_refuses_messages() {
         let (hub, nodes, _) = hub_of(2, 2);
-        nodes[0].send(NodeId(2), message(1)).unwrap();
-        nodes[0].send(NodeId(2), message(1)).unwrap();
-        assert_eq!(nodes[0].send(NodeId(2), message(1)), Err(SendError::Full { to: NodeId(2) }));
+        nodes[0].send(NodeId(2), message(1), Bytes::new()).unwrap();
+        nodes[0].send(NodeId(2), message(1), Bytes::new()).unwrap();
+        assert_eq!(nodes[0].send(NodeId(2), message(1), Bytes::new()), Err(SendError::Full { to: NodeId(2) }));
         hub.deliver_next();
-        nodes[0].send(NodeId(2), message(1)).unwrap();
+        nodes[0].send(NodeId(2), message(1), Bytes::new()).unwrap();
         hub.leave(NodeId(2));
-        assert_eq!(nodes[0].send(NodeId(2), message(1)), Err(SendError::UnknownPeer { to: NodeId(2) }));
+        assert_eq!(nodes[0].send(NodeId(2), message(1), Bytes::new()), Err(SendError::UnknownPeer { to: NodeId(2) }));
         assert!(hub.pending().is_empty());
     }
 }

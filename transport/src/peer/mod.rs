@@ -85,39 +85,15 @@ pub(crate) mod kind {
 /// Sends the core's messages to other nodes.
 pub trait PeerTransport: Send + Sync {
     /// Queues one message, with its entries if it is an append. Never blocks. `Ok` means that the
-    /// message is queued, not that it will arrive.
+    /// message is queued, not that it will arrive. `signed_vote` is empty unless the message requests
+    /// or grants a vote that the sender has signed.
     ///
     /// # Errors
     /// When the message was not queued: see [`SendError`].
-    fn send(&self, to: NodeId, message: Message) -> Result<(), SendError>;
-
-    /// Queues a vote request or a granted vote together with the sender's signed vote. A transport
-    /// that cannot carry the signed vote sends only the message.
-    ///
-    /// # Errors
-    /// As [`send`](PeerTransport::send).
-    fn send_signed(&self, to: NodeId, message: Message, _signed_vote: Bytes) -> Result<(), SendError> {
-        self.send(to, message)
-    }
-
-    /// Queues a message that is not part of Raft. Never blocks.
-    ///
-    /// # Errors
-    /// As [`send`](PeerTransport::send).
-    fn send_to_replica(&self, to: NodeId, _message: ReplicaMessage) -> Result<(), SendError> {
-        Err(SendError::NotConnected { to })
-    }
-
-    /// The bytes of forwarded writes and entries that wait for the link to a peer.
-    fn unsent_bytes(&self, _to: NodeId) -> usize {
-        0
-    }
+    fn send(&self, to: NodeId, message: Message, signed_vote: Bytes) -> Result<(), SendError>;
 
     /// Replaces the member list; links are opened and closed accordingly. Never blocks.
     fn set_peers(&self, peers: PeerSet);
-
-    /// Says whether this node is the leader, whose list of addresses is the newest.
-    fn set_leading(&self, _is_leading: bool) {}
 }
 
 /// Why a message was not queued. The message is dropped.
@@ -152,8 +128,19 @@ pub enum Inbound {
         from: NodeId,
         /// The message.
         message: Message,
+        /// The sender's signed vote, or nothing.
+        signed_vote: Bytes,
         /// Reserves memory for the message. Drop it when the message has been processed, to free
         /// the memory for the peer's next messages.
+        permit: InboundPermit,
+    },
+    /// A message arrived that is not part of Raft.
+    Replica {
+        /// The sender, from its certificate.
+        from: NodeId,
+        /// The message.
+        message: ReplicaMessage,
+        /// Reserves memory for the message until it is dropped.
         permit: InboundPermit,
     },
     /// A connection from or to a peer was opened, and the peer reported which log and state formats
@@ -172,12 +159,6 @@ pub enum Inbound {
 
 /// Receives the events. It is called from the runtime's threads and must not block.
 pub type InboundHandler = Arc<dyn Fn(Inbound) + Send + Sync>;
-
-/// Receives a peer's signed vote, just before the message that carries it. Must not block.
-pub type VoteHandler = Arc<dyn Fn(NodeId, Bytes) + Send + Sync>;
-
-/// Receives a peer's message that is not part of Raft. Must not block.
-type ReplicaHandler = Box<dyn Fn(NodeId, ReplicaMessage, InboundPermit) + Send + Sync>;
 
 /// Limits of the links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -230,6 +211,10 @@ pub struct PeerConfig {
     pub limits: PeerLimits,
     /// The source of snapshots for other nodes. With `None`, their snapshot requests are refused.
     pub snapshots: Option<Arc<dyn SnapshotSource>>,
+    /// The check of the peers' data directories and settings. With `None`, only the digests are compared.
+    pub introductions: Option<Arc<dyn Introductions>>,
+    /// The order in which UDP and TCP are tried.
+    pub order: PathOrder,
 }
 
 /// Counts since the links started.
@@ -283,8 +268,6 @@ pub(crate) struct Shared {
     pub(crate) order: PathOrder,
     pub(crate) revocations: Revocations,
     pub(crate) handler: InboundHandler,
-    pub(crate) votes: VoteHandler,
-    pub(crate) replica: OnceLock<ReplicaHandler>,
     pub(crate) introductions: Option<Arc<dyn Introductions>>,
     /// Serves the requests that other members forward.
     pub(crate) clients: OnceLock<ClientPort>,
@@ -309,43 +292,6 @@ impl PeerLinks {
     /// # Errors
     /// When the credentials are not node credentials, or the port cannot be bound.
     pub fn start(config: PeerConfig, handler: InboundHandler) -> Result<PeerLinks, StartError> {
-        PeerLinks::start_with_votes(config, handler, Arc::new(|_, _| {}))
-    }
-
-    /// Starts the links with a handler for signed votes.
-    ///
-    /// # Errors
-    /// As [`start`](PeerLinks::start).
-    pub fn start_with_votes(
-        config: PeerConfig,
-        handler: InboundHandler,
-        votes: VoteHandler,
-    ) -> Result<PeerLinks, StartError> {
-        PeerLinks::start_with_introductions(config, handler, votes, None)
-    }
-
-    /// Starts the links with a handler for signed votes and a check of the peers' data directories.
-    /// Without the check, all peers are accepted.
-    ///
-    /// # Errors
-    /// As [`start`](PeerLinks::start).
-    pub fn start_with_introductions(
-        config: PeerConfig,
-        handler: InboundHandler,
-        votes: VoteHandler,
-        introductions: Option<Arc<dyn Introductions>>,
-    ) -> Result<PeerLinks, StartError> {
-        PeerLinks::start_on(PathOrder::UdpFirst, config, handler, votes, introductions)
-    }
-
-    /// Like [`start_with_introductions`](PeerLinks::start_with_introductions), with a choice of paths.
-    pub fn start_on(
-        order: PathOrder,
-        config: PeerConfig,
-        handler: InboundHandler,
-        votes: VoteHandler,
-        introductions: Option<Arc<dyn Introductions>>,
-    ) -> Result<PeerLinks, StartError> {
         let identity = config.credentials.identity().clone();
         let id = identity.node_id().ok_or_else(|| StartError::NotANode { identity: identity.to_string() })?;
         let endpoint = quic::listen(config.bind, Protocol::Peer, &config.credentials)
@@ -361,12 +307,10 @@ impl PeerLinks {
             address: Mutex::new(config.address),
             is_leading: AtomicBool::new(false),
             limits: config.limits,
-            order,
+            order: config.order,
             revocations: config.credentials.revocations().clone(),
             handler,
-            votes,
-            replica: OnceLock::new(),
-            introductions,
+            introductions: config.introductions,
             clients: OnceLock::new(),
             reception: watch::Sender::default(),
             counters: Counters::default(),
@@ -398,10 +342,23 @@ impl PeerLinks {
         self.shared.clients.get_or_init(|| listener.port());
     }
 
-    /// Passes the messages that are not part of Raft to `handler`, which must not block. Until then,
-    /// they are dropped. Only the first call has an effect.
-    pub fn serve_replicas(&self, handler: impl Fn(NodeId, ReplicaMessage, InboundPermit) + Send + Sync + 'static) {
-        self.shared.replica.get_or_init(|| Box::new(handler));
+    /// Queues a message that is not part of Raft. Never blocks.
+    ///
+    /// # Errors
+    /// When the message was not queued: see [`SendError`].
+    pub fn send_to_replica(&self, to: NodeId, message: ReplicaMessage) -> Result<(), SendError> {
+        self.push(to, Queued::Replica(message))
+    }
+
+    /// Returns the bytes of forwarded writes and entries that wait for the link to a peer.
+    #[must_use]
+    pub fn unsent_bytes(&self, to: NodeId) -> usize {
+        self.roster.link(to).map_or(0, |link| link.unsent_bytes())
+    }
+
+    /// Says whether this node is the leader, whose list of addresses is the newest.
+    pub fn set_leading(&self, is_leading: bool) {
+        self.shared.is_leading.store(is_leading, Ordering::Relaxed);
     }
 
     /// Returns the bound address, with the port that was chosen if the configuration specified port
@@ -469,19 +426,11 @@ impl PeerLinks {
     }
 
     /// Closes every connection, and waits briefly until the other sides have been notified.
-    pub async fn close(self) {
-        self.close_shared().await;
-    }
-
-    /// Closes every connection through a shared reference, for links that have other owners.
-    pub async fn close_shared(&self) {
+    pub async fn close(&self) {
         self.close_now();
         // A node that misses the notification notices after the idle timeout.
-        let _notified = tokio::time::timeout(
-            Duration::from_millis(500),
-            futures_util::future::join(self.endpoint.quic.wait_idle(), self.tunnelled.wait_idle()),
-        )
-        .await;
+        let idle = futures_util::future::join(self.endpoint.quic.wait_idle(), self.tunnelled.wait_idle());
+        let _notified = tokio::time::timeout(Duration::from_millis(500), idle).await;
         self.tcp_port.lock().abort_all();
     }
 
@@ -514,27 +463,11 @@ impl Drop for PeerLinks {
 }
 
 impl PeerTransport for PeerLinks {
-    fn send(&self, to: NodeId, message: Message) -> Result<(), SendError> {
-        self.send_signed(to, message, Bytes::new())
-    }
-
-    fn send_signed(&self, to: NodeId, message: Message, signed_vote: Bytes) -> Result<(), SendError> {
+    fn send(&self, to: NodeId, message: Message, signed_vote: Bytes) -> Result<(), SendError> {
         self.push(to, Queued::Raft(message, signed_vote))
-    }
-
-    fn send_to_replica(&self, to: NodeId, message: ReplicaMessage) -> Result<(), SendError> {
-        self.push(to, Queued::Replica(message))
-    }
-
-    fn unsent_bytes(&self, to: NodeId) -> usize {
-        self.roster.link(to).map_or(0, |link| link.unsent_bytes())
     }
 
     fn set_peers(&self, peers: PeerSet) {
         self.roster.set_peers(peers);
-    }
-
-    fn set_leading(&self, is_leading: bool) {
-        self.shared.is_leading.store(is_leading, Ordering::Relaxed);
     }
 }

@@ -63,8 +63,8 @@ impl Introductions for IncarnationChecker {
         Box::pin(blocking(move || incarnations.lock().judge(peer, incarnation, term)))
     }
 
-    fn settings(&self) -> Option<Settings> {
-        Some((self.settings)())
+    fn settings(&self) -> Settings {
+        (self.settings)()
     }
 
     fn heard_settings(&self, peer: NodeId, settings: &Settings) {

@@ -189,7 +189,7 @@ async fn receive(
     })
     .await??;
     let fetched = tokio::select! {
-        fetched = client.fetch_until(fetch.from, address, fetch.at_least, &directory, abandon.notified()) => fetched?,
+        fetched = client.fetch(fetch.from, address, fetch.at_least, &directory, abandon.notified()) => fetched?,
         never = report_arrival(&directory, metrics) => never,
     };
     metrics.vitals.receive_snapshot();

@@ -48,6 +48,11 @@ pub struct FetchConfig {
     pub bytes_per_second: Option<u64>,
     /// The timeout for dialling, for receiving the manifest, and between two pieces of a file.
     pub timeout: Duration,
+    /// The settings behind the digest. With them, the files of two nodes may differ in a setting that the
+    /// cluster overrides.
+    pub settings: Option<Settings>,
+    /// The order in which UDP and TCP are tried.
+    pub order: PathOrder,
 }
 
 /// A snapshot that is complete, verified and durable in the directory.
@@ -137,48 +142,22 @@ pub enum FetchError {
 #[derive(Debug, Clone)]
 pub struct SnapshotClient {
     config: FetchConfig,
-    settings: Option<Settings>,
-    order: PathOrder,
 }
 
 impl SnapshotClient {
     /// Creates a client. Each fetch has a connection of its own.
     #[must_use]
     pub fn new(config: FetchConfig) -> SnapshotClient {
-        SnapshotClient { config, settings: None, order: PathOrder::UdpFirst }
-    }
-
-    /// Sends these settings in addition to their digest, so that the files of the two nodes may differ in
-    /// a setting that the cluster overrides.
-    #[must_use]
-    pub fn with_settings(self, settings: Settings) -> SnapshotClient {
-        SnapshotClient { settings: Some(settings), ..self }
-    }
-
-    /// Chooses the paths on which snapshots are fetched.
-    #[must_use]
-    pub fn with_paths(self, order: PathOrder) -> SnapshotClient {
-        SnapshotClient { order, ..self }
+        SnapshotClient { config }
     }
 
     /// Fetches a snapshot at least as new as `at_least` from node `peer` into `directory`, which
     /// must exist. Removes files there that are not part of the snapshot.
     ///
     /// # Errors
-    /// See [`FetchError`]. A later call with the same directory resumes the transfer.
+    /// See [`FetchError`]. A later call with the same directory resumes the transfer. Also fails once
+    /// `abandoned` is ready. Unlike dropping the future, that leaves no write to `directory` in progress.
     pub async fn fetch(
-        &self,
-        peer: NodeId,
-        address: &str,
-        at_least: LogPosition,
-        directory: &Path,
-    ) -> Result<FetchedSnapshot, FetchError> {
-        self.fetch_until(peer, address, at_least, directory, std::future::pending()).await
-    }
-
-    /// Like [`SnapshotClient::fetch`], but fails once `abandoned` is ready. Unlike dropping the future, this leaves no
-    /// write to `directory` in progress.
-    pub async fn fetch_until(
         &self,
         peer: NodeId,
         address: &str,
@@ -241,9 +220,15 @@ impl SnapshotClient {
         let config = &quic::dial_config(Protocol::Peer, &self.config.credentials);
         let handshake =
             |path: NetworkPath| async move { Ok((path.handshake(config.clone(), address, remote).await?, path)) };
-        let (connection, path) = udp_or_tcp(address, remote, self.order, handshake).await?;
-        greet(&connection, hello, Introduction { incarnation: None, settings: self.settings.clone() }, address, peer)
-            .await?;
+        let (connection, path) = udp_or_tcp(address, remote, self.config.order, handshake).await?;
+        greet(
+            &connection,
+            hello,
+            Introduction { incarnation: None, settings: self.config.settings.clone() },
+            address,
+            peer,
+        )
+        .await?;
         Ok((path, connection))
     }
 }
