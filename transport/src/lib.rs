@@ -37,10 +37,7 @@ pub use peer::snapshot::{
 pub use peer::{Inbound, InboundHandler, PeerConfig, PeerCounts, PeerLimits, PeerLinks, PeerTransport, SendError};
 pub use quic::error::{ConnectError, RefusalCode, StartError};
 pub use quic::frame::{ENVELOPE_BYTES, FRAME_VERSION};
-pub use quic::https::{
-    HttpsOptions, https_client, https_config, https_config_from_pem, https_config_of, https_config_with,
-    is_unnamed_https_client,
-};
+pub use quic::https::{HttpsOptions, https_client, https_config, is_unnamed_https_client};
 pub use quic::link_check::check_link;
 pub use quic::log_limit::LogLimit;
 pub use quic::lookup::look_up;

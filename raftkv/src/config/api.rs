@@ -98,7 +98,7 @@ impl ApiConfig {
     }
 
     pub(crate) fn https(&self) -> HttpsOptions {
-        HttpsOptions::default().tls12(self.allow_tls12).x509_v1(self.allow_x509_v1)
+        HttpsOptions { tls12: self.allow_tls12, x509_v1: self.allow_x509_v1 }
     }
 
     /// Returns a warning for each insecure setting that is enabled.

@@ -46,7 +46,7 @@ impl From<Refusal> for Error {
 pub(super) struct EtcdClientVerifier {
     others: Arc<dyn ClientCertVerifier>,
     /// The verifier for the identities of the cluster.
-    own: Option<(ClusterId, Arc<dyn ClientCertVerifier>)>,
+    own: (ClusterId, Arc<dyn ClientCertVerifier>),
     /// The additional CAs.
     authorities: Vec<CertificateDer<'static>>,
     allows_version_one: bool,
@@ -56,7 +56,7 @@ pub(super) struct EtcdClientVerifier {
 impl EtcdClientVerifier {
     pub(super) fn new(
         others: Arc<dyn ClientCertVerifier>,
-        own: Option<(ClusterId, Arc<dyn ClientCertVerifier>)>,
+        own: (ClusterId, Arc<dyn ClientCertVerifier>),
         authorities: Vec<CertificateDer<'static>>,
         allows_version_one: bool,
     ) -> EtcdClientVerifier {
@@ -103,9 +103,8 @@ impl ClientCertVerifier for EtcdClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        if let Some((cluster, own)) = &self.own
-            && Identity::from_certificate(end_entity).is_ok_and(|identity| identity.cluster == *cluster)
-        {
+        let (cluster, own) = &self.own;
+        if Identity::from_certificate(end_entity).is_ok_and(|identity| identity.cluster == *cluster) {
             return own.verify_client_cert(end_entity, intermediates, now);
         }
         let certificate = match parse_version_one(end_entity) {

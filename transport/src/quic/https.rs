@@ -11,7 +11,7 @@
 //! server decides what such clients may do.
 
 use crate::quic::etcd_clients::EtcdClientVerifier;
-use crate::quic::tls::{CredentialPaths, certificates, certified_key, read, root_store};
+use crate::quic::tls::{CredentialPaths, certificates, certified_key, root_store};
 use pki::{ClusterId, CredentialsError, Identity, IdentityError, Subject, may_sign, provider};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
@@ -29,67 +29,20 @@ const COMMON_NAME_BYTES_MAX: usize = 256;
 /// The older kinds of clients that the HTTPS port accepts. By default it accepts none of them.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct HttpsOptions {
-    tls12: bool,
-    x509_v1: bool,
+    /// Whether clients may use TLS 1.2.
+    pub tls12: bool,
+    /// Whether clients may present an X.509 version 1 certificate that one of the additional CAs has signed directly.
+    pub x509_v1: bool,
 }
 
-impl HttpsOptions {
-    /// Sets whether clients may use TLS 1.2.
-    #[must_use]
-    pub fn tls12(self, tls12: bool) -> HttpsOptions {
-        HttpsOptions { tls12, ..self }
-    }
-
-    /// Sets whether clients may present an X.509 version 1 certificate. One of the additional CAs
-    /// must have signed that certificate directly.
-    #[must_use]
-    pub fn x509_v1(self, x509_v1: bool) -> HttpsOptions {
-        HttpsOptions { x509_v1, ..self }
-    }
-}
-
-/// Reads the files and returns the configuration for listening: `authority` signs the clients'
-/// certificates, `certificate` and `key` are the server's own.
+/// Returns the configuration for listening, from the contents of the files at `paths`: `authority` signs the
+/// clients' certificates, and `certificate` and `key` are the server's own. It also accepts clients of the
+/// authorities in the file `others`, unless their certificate has an identity in `cluster`.
 ///
 /// # Errors
 /// When a file cannot be used. Each error names the file and the next step.
-pub fn https_config(paths: &CredentialPaths) -> Result<Arc<ServerConfig>, CredentialsError> {
-    https_config_from_pem(paths, [&read(&paths.authority)?, &read(&paths.certificate)?, &read(&paths.key)?], None)
-}
-
-/// Like [`https_config`], from the contents of the three files. Also accepts clients of the
-/// authorities in the file `others`.
-///
-/// # Errors
-/// When a file cannot be used. Each error names the file and the next step.
-pub fn https_config_from_pem(
-    paths: &CredentialPaths,
-    contents: [&[u8]; 3],
-    others: Option<(&Path, &[u8])>,
-) -> Result<Arc<ServerConfig>, CredentialsError> {
-    https_config_with(paths, contents, others, HttpsOptions::default())
-}
-
-/// Like [`https_config_from_pem`], with options for older clients.
-///
-/// # Errors
-/// When a file cannot be used. Each error names the file and the next step.
-pub fn https_config_with(
-    paths: &CredentialPaths,
-    contents: [&[u8]; 3],
-    others: Option<(&Path, &[u8])>,
-    options: HttpsOptions,
-) -> Result<Arc<ServerConfig>, CredentialsError> {
-    https_config_of(None, paths, contents, others, options)
-}
-
-/// Like [`https_config_with`]. A certificate with an identity in `cluster` is accepted only from the
-/// cluster's own authorities.
-///
-/// # Errors
-/// When a file cannot be used. Each error names the file and the next step.
-pub fn https_config_of(
-    cluster: Option<&ClusterId>,
+pub fn https_config(
+    cluster: &ClusterId,
     paths: &CredentialPaths,
     [authority, certificate, key]: [&[u8]; 3],
     others: Option<(&Path, &[u8])>,
@@ -110,8 +63,8 @@ pub fn https_config_of(
         let builder = WebPkiClientVerifier::builder_with_provider(roots, provider().into());
         builder.allow_unauthenticated().build().expect("the store holds at least one authority")
     });
-    let own = cluster.map(|cluster| (cluster.clone(), own));
-    let verifier = Arc::new(EtcdClientVerifier::new(others, own, listed, options.x509_v1));
+
+    let verifier = Arc::new(EtcdClientVerifier::new(others, (cluster.clone(), own), listed, options.x509_v1));
     let versions: &[_] = if options.tls12 { &[&TLS13, &TLS12] } else { &[&TLS13] };
     let mut config = ServerConfig::builder_with_provider(provider().into())
         .with_protocol_versions(versions)

@@ -12,7 +12,7 @@ use rustls::pki_types::pem::PemObject;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
-use transport::{Credentials, HttpsOptions, Revocations, https_config_of};
+use transport::{Credentials, HttpsOptions, Revocations, https_config};
 
 /// The validated certificates and keys that a node uses, and the TLS configuration built from them.
 pub(crate) struct InUse {
@@ -54,8 +54,8 @@ impl InUse {
         let others = others.map(|others| (files.path(Part::ApiClientAuthorities), others[0].as_bytes()));
         let api = texts.get(&Part::Api);
         let https = api.map(|api| {
-            https_config_of(
-                Some(&credentials.identity().cluster),
+            https_config(
+                &credentials.identity().cluster,
                 &files.paths(Part::Api),
                 [trusted, api[0].as_bytes(), api[1].as_bytes()],
                 others,

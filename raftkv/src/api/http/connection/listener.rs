@@ -449,7 +449,7 @@ mod tests {
     use pki::{Authority, LEAF_VALIDITY, Validity};
     use protocol::sharing::Plan;
     use rustls::pki_types::ServerName;
-    use std::fs;
+
     use std::future::pending;
     use tokio::io::AsyncReadExt;
     use tokio::sync::Notify;
@@ -485,13 +485,9 @@ mod tests {
             let validity = Validity::lasting(LEAF_VALIDITY);
             let own = authority.issue_https("127.0.0.1", validity).unwrap();
             let client = authority.issue_client("ci", validity).unwrap();
-            let folder = tempfile::tempdir().unwrap();
-            let path = |name| folder.path().join(name);
-            let paths = CredentialPaths { authority: path("ca"), certificate: path("crt"), key: path("key") };
-            fs::write(&paths.authority, authority.certificate_pem()).unwrap();
-            fs::write(&paths.certificate, own.certificate_pem).unwrap();
-            fs::write(&paths.key, own.key_pem).unwrap();
-            let (_, tls) = watch::channel(https_config(&paths).unwrap());
+            let paths = CredentialPaths { authority: "ca".into(), certificate: "crt".into(), key: "key".into() };
+            let contents = [authority.certificate_pem(), &own.certificate_pem, &own.key_pem].map(str::as_bytes);
+            let (_, tls) = watch::channel(https_config(&cluster, &paths, contents, None, Default::default()).unwrap());
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
             let handler = Arc::new(move |connection, request| crate::api::http::route(&router, connection, request));
