@@ -47,7 +47,7 @@ pub use raft::{LogIndex, NodeId, Role, Term};
 pub use replica::errors::error::ConfigError;
 pub use replica::errors::error::StartError;
 #[doc(inline)]
-pub use replica::errors::failure::{Diverged, InstallError, NodeFailure, StartFailure};
+pub use replica::errors::failure::{Diverged, InstallError, NodeFailure};
 pub use replica::startup::incarnation::Bootstrap;
 pub use server::Node;
 // Only the `raftkv` program and the fuzz targets use these items.

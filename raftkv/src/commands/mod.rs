@@ -35,8 +35,6 @@ impl<E: Into<anyhow::Error>> From<E> for Failure {
         let error = error.into();
         let status = if let Some(start) = error.downcast_ref::<raftkv::StartError>() {
             start.exit_status()
-        } else if let Some(start) = error.downcast_ref::<raftkv::StartFailure>() {
-            start.exit_status()
         } else if let Some(fatal) = error.downcast_ref::<raftkv::NodeFailure>() {
             fatal.exit_status()
         } else if let Some(refused) = error.downcast_ref::<client::Error>() {

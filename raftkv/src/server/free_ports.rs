@@ -34,8 +34,8 @@ pub(super) async fn wait_for(config: &Configuration) {
 fn first_in_use(config: &Configuration) -> Option<StartError> {
     let in_use = |bound: io::Result<()>, address, what| {
         // The real bind deals with other errors, such as a machine without IPv6.
-        let error = bound.err().filter(|error| error.kind() == ErrorKind::AddrInUse)?;
-        Some(StartError::Listen { address, what, cause: error.to_string() })
+        let cause = bound.err().filter(|error| error.kind() == ErrorKind::AddrInUse)?;
+        Some(StartError::Listen { address, what, cause })
     };
     let udp = |address, what| in_use(UdpSocket::bind(address).map(drop), address, what);
     let tcp = |address, what| in_use(TcpListener::bind(address).map(drop), address, what);

@@ -47,7 +47,7 @@ use network::Listeners;
 use replica::consensus::driver::Input;
 use replica::consensus::shutdown::shut_down;
 use replica::errors::error::StartError;
-use replica::errors::failure::{NodeFailure, StartFailure};
+use replica::errors::failure::NodeFailure;
 use replica::startup::data_loss::{DamageNote, Loss};
 use replica::startup::incarnation::Bootstrap;
 use std::sync::Arc;
@@ -86,13 +86,13 @@ impl Node {
     /// `bootstrap` says how a member with an empty data directory learns that its cluster is new.
     ///
     /// # Errors
-    /// Each error names its cause and the next step, and [`StartFailure::exit_status`] gives the exit
+    /// Each error names its cause and the next step, and [`StartError::exit_status`] gives the exit
     /// code.
     pub async fn start(
         mut config: Configuration,
         observer: Box<dyn Observer>,
         bootstrap: Bootstrap,
-    ) -> Result<Node, StartFailure> {
+    ) -> Result<Node, StartError> {
         prepare_volume(&config).await;
         let memory = config.fit_to_machine();
         for warning in config.api.warnings() {
@@ -261,7 +261,7 @@ async fn prepare_volume(config: &Configuration) {
     .await;
 }
 
-async fn recover(config: Configuration, bootstrap: Bootstrap) -> Result<(Configuration, Recovered), StartFailure> {
+async fn recover(config: Configuration, bootstrap: Bootstrap) -> Result<(Configuration, Recovered), StartError> {
     tokio::task::spawn_blocking(move || open_data_directory(&config, bootstrap).map(|recovered| (config, recovered)))
         .await
         .expect("recovery does not panic, and the runtime does not stop meanwhile")

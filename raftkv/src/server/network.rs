@@ -203,15 +203,15 @@ fn start_links(
     PeerLinks::start(peers, handler).map_err(|error| StartError::Listen {
         address: config.listen_peer(),
         what: "node.listen_peer, UDP",
-        cause: cause_of(&error),
+        cause: cause_of(error),
     })
 }
 
 /// Returns only the cause of the error. The caller adds the address and the advice.
-fn cause_of(error: &transport::StartError) -> String {
+fn cause_of(error: transport::StartError) -> std::io::Error {
     match error {
-        transport::StartError::Bind { cause, .. } => cause.to_string(),
-        transport::StartError::NotANode { .. } => error.to_string(),
+        transport::StartError::Bind { cause, .. } => cause,
+        transport::StartError::NotANode { identity } => unreachable!("{identity} was checked when it was loaded"),
     }
 }
 
@@ -230,7 +230,7 @@ fn start_listener(config: &Configuration, handles: &Handles, api: QuicApi) -> Re
         ..defaults
     };
     ClientListener::start(config.listen_client(), handles.credentials(), limits, Arc::new(api)).map_err(|error| {
-        StartError::Listen { address: config.listen_client(), what: "node.listen_client, UDP", cause: cause_of(&error) }
+        StartError::Listen { address: config.listen_client(), what: "node.listen_client, UDP", cause: cause_of(error) }
     })
 }
 
@@ -239,10 +239,10 @@ async fn start_http(
     maintenance: Arc<Maintenance>,
 ) -> Result<Option<oneshot::Sender<()>>, StartError> {
     let Some(address) = config.node.listen_http else { return Ok(None) };
-    let listener = tokio::net::TcpListener::bind(address).await.map_err(|error| StartError::Listen {
+    let listener = tokio::net::TcpListener::bind(address).await.map_err(|cause| StartError::Listen {
         address,
         what: "node.listen_http, TCP",
-        cause: error.to_string(),
+        cause,
     })?;
     let (stop, stopped) = oneshot::channel();
     tokio::spawn(status_page::serve(listener, maintenance, async {
@@ -264,8 +264,7 @@ fn start_api(
     let mut ports = Vec::new();
     for listener in &handles.node.listeners.all {
         let address = listener.address;
-        let failed =
-            |error: std::io::Error| StartError::Listen { address, what: listener.origin, cause: error.to_string() };
+        let failed = |cause| StartError::Listen { address, what: listener.origin, cause };
         let bound = match listener.is_after_migration {
             true => bind_after_migration(handles.node.clone(), address).boxed(),
             false => ready(bind(address).map_err(failed)?).boxed(),

@@ -48,6 +48,7 @@ pub enum ConfigError {
 
 /// Why a node did not start. Nothing on its disk was changed unless the message says so.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum StartError {
     /// The configuration is invalid.
     #[error(transparent)]
@@ -68,7 +69,15 @@ pub enum StartError {
     /// The data directory belongs to another node, or is in use.
     #[error(transparent)]
     DataDirectory(#[from] DirectoryError),
-    /// The data directory cannot be read or written, or its state has [`Diverged`].
+    /// The node has stopped earlier because its state differs, and has not been repaired since.
+    #[error("cannot use the data directory {}: {cause}", path.display())]
+    Diverged {
+        /// The data directory.
+        path: PathBuf,
+        /// The result of the comparison.
+        cause: Diverged,
+    },
+    /// The data directory cannot be read or written.
     #[error("cannot use the data directory {}: {source}", path.display())]
     Directory {
         /// The directory.
@@ -167,7 +176,7 @@ pub enum StartError {
         /// The setting, for the message.
         what: &'static str,
         /// The system's error.
-        cause: String,
+        cause: io::Error,
     },
     /// A thread cannot be started.
     #[error("cannot start a thread: {0}")]
@@ -192,15 +201,12 @@ impl StartError {
                 | DirectoryError::NotCreated { .. }
                 | DirectoryError::ClusterName { .. } => OTHER,
             },
-            // Only the released `Server::start` reports a divergence in this form.
-            StartError::Directory { source, .. } if source.get_ref().is_some_and(|it| it.is::<Diverged>()) => {
-                CORRUPTION
-            }
             StartError::Log(error) if log_is_damaged(error) => CORRUPTION,
             StartError::Store(error) if store_is_damaged(error) => CORRUPTION,
             StartError::Log(OpenError::UnknownVersion { .. } | OpenError::WrongGroup { .. }) => UNSAFE,
             StartError::Store(StoreError::State { source: StateError::UnknownFormat { .. }, .. }) => UNSAFE,
-            StartError::LogMissing { .. }
+            StartError::Diverged { .. }
+            | StartError::LogMissing { .. }
             | StartError::Gap { .. }
             | StartError::LogBehindState { .. }
             | StartError::NeverStarted { .. }
@@ -217,13 +223,30 @@ impl StartError {
     }
 }
 
-/// The released error keeps only the text of its cause.
-fn advice_on_port(cause: &str) -> &'static str {
-    if cause.contains("Cannot assign requested address") {
+fn advice_on_port(cause: &io::Error) -> &'static str {
+    if cause.kind() == io::ErrorKind::AddrNotAvailable {
         "use an address of this machine, which `ip address` shows"
-    } else if cause.contains("Permission denied") {
+    } else if cause.kind() == io::ErrorKind::PermissionDenied {
         "choose a port above 1023, or give the node the capability CAP_NET_BIND_SERVICE"
     } else {
         "is another process using the port?"
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_advice_on_a_port_does_not_depend_on_the_words_of_the_system() {
+        for (kind, advice) in [
+            (io::ErrorKind::AddrNotAvailable, "`ip address`"),
+            (io::ErrorKind::PermissionDenied, "above 1023"),
+            (io::ErrorKind::AddrInUse, "another process"),
+        ] {
+            let cause = io::Error::new(kind, "in other words");
+            let error = StartError::Listen { address: ([127, 0, 0, 1], 1).into(), what: "node.listen_api", cause };
+            assert!(error.to_string().contains(advice), "{error}");
+        }
     }
 }

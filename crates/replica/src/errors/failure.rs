@@ -4,7 +4,6 @@
 //! the node cannot acknowledge anything without that thread's events. The server is notified and
 //! exits.
 
-use super::error::StartError;
 use super::exit::{CORRUPTION, ExitStatus, OTHER, SUCCESS, UNSAFE, log_failure_is_damage, state_is_damaged};
 use raft::NodeId;
 use std::io;
@@ -110,34 +109,6 @@ pub(crate) fn describe_reinstallation(peer: NodeId) -> String {
     format!(
         "node {peer} has recorded a different data directory for this node, which means that this node was reinstalled; restart this node to begin the repair"
     )
-}
-
-/// Why a node did not start.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum StartFailure {
-    /// The configuration, a certificate, the data directory or a port cannot be used.
-    #[error(transparent)]
-    Unusable(#[from] StartError),
-    /// The node has stopped earlier because its state differs, and has not been repaired since.
-    #[error("cannot use the data directory {}: {cause}", path.display())]
-    Diverged {
-        /// The data directory.
-        path: PathBuf,
-        /// The result of the comparison.
-        cause: Diverged,
-    },
-}
-
-impl StartFailure {
-    /// Returns the exit code of a process that fails with this error.
-    #[must_use]
-    pub fn exit_status(&self) -> ExitStatus {
-        match self {
-            StartFailure::Unusable(error) => error.exit_status(),
-            StartFailure::Diverged { .. } => CORRUPTION,
-        }
-    }
 }
 
 /// A majority of the voters agrees on a different state.

@@ -158,6 +158,7 @@ impl Loss {
             | StartError::OtherIdentity { .. }
             | StartError::DataDirectory(_)
             | StartError::Directory { .. }
+            | StartError::Diverged { .. }
             | StartError::Log(_)
             | StartError::LogWrite(_)
             | StartError::Store(_)

@@ -2,7 +2,7 @@
 
 use crate::disk::marker::Marker;
 use crate::errors::error::StartError;
-use crate::errors::failure::{Diverged, StartFailure};
+use crate::errors::failure::Diverged;
 use std::path::Path;
 use std::sync::Arc;
 use storage::wal::disk::Disk;
@@ -11,10 +11,10 @@ use storage::wal::disk::Disk;
 ///
 /// # Errors
 /// When the marker exists, or cannot be read.
-pub fn check_not_diverged(data_dir: Arc<dyn Disk>, path: &Path) -> Result<(), StartFailure> {
+pub fn check_not_diverged(data_dir: Arc<dyn Disk>, path: &Path) -> Result<(), StartError> {
     match Marker::diverged(data_dir).read() {
         Ok(None) => Ok(()),
-        Ok(Some(finding)) => Err(StartFailure::Diverged { path: path.to_owned(), cause: Diverged { finding } }),
-        Err(source) => Err(StartError::Directory { path: path.to_owned(), source }.into()),
+        Ok(Some(finding)) => Err(StartError::Diverged { path: path.to_owned(), cause: Diverged { finding } }),
+        Err(source) => Err(StartError::Directory { path: path.to_owned(), source }),
     }
 }

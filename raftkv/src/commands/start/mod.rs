@@ -16,7 +16,7 @@ use jiff::Timestamp;
 use pki::CredentialsError;
 use raftkv::config::{Configuration, LogFormat};
 use raftkv::log_output::{self, LogOutput};
-use raftkv::{Bootstrap, NoObserver, Node, NodeFailure, StartError, StartFailure};
+use raftkv::{Bootstrap, NoObserver, Node, NodeFailure, StartError};
 use replica::disk::marker::FIRST_START;
 use replica::errors::exit::{OTHER, USAGE};
 use rustix::fs::Mode;
@@ -160,7 +160,7 @@ async fn serve(
     let mut has_warned = false;
     let mut server = loop {
         let cause = match Node::start(config.clone(), Box::new(NoObserver), bootstrap).await {
-            Err(StartFailure::Unusable(StartError::Credentials(cause @ CredentialsError::NotYetValid { .. }))) => cause,
+            Err(StartError::Credentials(cause @ CredentialsError::NotYetValid { .. })) => cause,
             started => break started?,
         };
         warn_that_clock_is_behind(&cause, &mut has_warned);

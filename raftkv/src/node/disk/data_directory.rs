@@ -16,7 +16,6 @@ use replica::consensus::shared_state::SharedState;
 use replica::disk::marker::InstallIntent;
 use replica::disk::shutdown_note::ShutdownNote;
 use replica::errors::error::StartError;
-use replica::errors::failure::StartFailure;
 use replica::startup::data_loss::{Loss, RepairMarker};
 use replica::startup::divergence::check_not_diverged;
 use replica::startup::incarnation::{self, Incarnations};
@@ -72,7 +71,7 @@ pub(crate) struct Recovered {
 pub(crate) fn open_data_directory(
     config: &Configuration,
     bootstrap: incarnation::Bootstrap,
-) -> Result<Recovered, StartFailure> {
+) -> Result<Recovered, StartError> {
     let path = &config.node.data_dir;
     let identity = Identity { cluster: config.cluster.id.clone(), node: NodeId(config.node.id) };
     let directory = Arc::new(DataDirectory::open_or_create(path, &identity).map_err(StartError::from)?);
@@ -309,7 +308,7 @@ mod tests {
         }
         let refused = open_data_directory(&config, incarnation::Bootstrap::Marker).err().unwrap();
         assert!(
-            matches!(&refused, StartFailure::Unusable(StartError::NoPeers { cause, .. }) if matches!(**cause, StartError::LogMissing { .. })),
+            matches!(&refused, StartError::NoPeers { cause, .. } if matches!(**cause, StartError::LogMissing { .. })),
             "{refused}"
         );
         assert!(refused.to_string().contains("mounted"), "names what it may be: {refused}");

@@ -9,7 +9,7 @@ use crate::world::node::index_of;
 use crate::world::node::tasks::TaskNode;
 use protocol::proto::admin::{HashRound, Hashes};
 use replica::disk::marker::Marker;
-use replica::errors::failure::StartFailure;
+use replica::errors::error::StartError;
 use replica::maintenance::Maintainer;
 use replica::maintenance::consistency::{compare, own_hashes, record_divergence};
 use replica::startup::divergence::check_not_diverged;
@@ -69,7 +69,7 @@ impl World {
         let state = &mut self.nodes[node];
         // Reading the marker would use up the faults that are planned for the start of any other node.
         if state.damage.is_diverged
-            && let Err(StartFailure::Diverged { .. }) =
+            && let Err(StartError::Diverged { .. }) =
                 check_not_diverged(Arc::new(state.disks.data.clone()), "/simulated".as_ref())
         {
             self.counters.count("divergence: a node was repaired");
