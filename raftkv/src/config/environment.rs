@@ -4,9 +4,8 @@
 //! The values are written into the text of the configuration, so that they pass the same checks as
 //! the file. The names are derived from the fields of the sections, so every setting has one.
 
-use super::sections::TlsSection;
 use super::{AccessLogConfig, ApiConfig, BootstrapConfig, ClusterConfig, LimitsConfig, LoggingConfig, NodeConfig};
-use super::{ElectionsConfig, NetworkConfig, ResourcesConfig, RetentionConfig, StorageConfig};
+use super::{ElectionsConfig, NetworkConfig, ResourcesConfig, RetentionConfig, StorageConfig, TlsConfig};
 use crate::provision::NodeSpec;
 use anyhow::{Context, anyhow, bail};
 use protocol::formats::{parse_count, parse_duration, parse_size, parse_switch};
@@ -176,7 +175,7 @@ fn all_settings() -> impl Iterator<Item = Setting> {
         settings_of::<ClusterConfig>("cluster"),
         settings_of::<LimitsConfig>("cluster.limits"),
         settings_of::<NodeConfig>("node"),
-        settings_of::<TlsSection>("tls"),
+        settings_of::<TlsConfig>("tls"),
         settings_of::<ApiConfig>("api"),
         settings_of::<StorageConfig>("storage"),
         settings_of::<LoggingConfig>("logging"),

@@ -70,8 +70,8 @@ impl Configuration {
     /// Resolves relative paths against the directory of the file at `path`.
     fn relative_to(mut self, path: &Path) -> Configuration {
         let folder = path.parent().unwrap_or(Path::new(""));
-        let TlsConfig { ca, cert, key, api_cert, api_key, api_client_ca } = &mut self.tls;
-        let optional = api_client_ca.iter_mut().chain(&mut self.crl).chain(&mut self.access_log.path);
+        let TlsConfig { ca, cert, key, api_cert, api_key, api_client_ca, crl } = &mut self.tls;
+        let optional = api_client_ca.iter_mut().chain(crl).chain(&mut self.access_log.path);
         for relative in [&mut self.node.data_dir, ca, cert, key, api_cert, api_key].into_iter().chain(optional) {
             *relative = folder.join(&*relative);
         }

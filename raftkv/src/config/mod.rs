@@ -17,7 +17,6 @@ mod limits;
 pub mod listeners;
 mod network;
 mod resources;
-mod sections;
 pub(crate) mod volume;
 
 pub use access_log::AccessLogConfig;
@@ -60,34 +59,42 @@ pub const FILE_NAME: &str = "raftkv.toml";
 
 /// A node's configuration, with one field for each section of its file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "sections::Sections", into = "sections::Sections")]
+#[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Configuration {
     /// Settings that all nodes share.
     pub cluster: ClusterConfig,
     /// How far history gives way when space runs short.
+    #[serde(default, skip_serializing_if = "RetentionConfig::is_default")]
     pub retention: RetentionConfig,
     /// The way out of timeouts that prevent elections.
+    #[serde(default, skip_serializing_if = "ElectionsConfig::is_default")]
     pub elections: ElectionsConfig,
     /// The node's identity and addresses.
     pub node: NodeConfig,
     /// The node's certificates and keys.
     pub tls: TlsConfig,
-    /// The key `tls.crl`: a file with certificate revocation lists.
-    pub(crate) crl: Option<PathBuf>,
     /// The HTTP and etcd APIs.
+    #[serde(default)]
     pub api: ApiConfig,
     /// The node's storage settings.
+    #[serde(default)]
     pub storage: StorageConfig,
     /// The node's log output.
+    #[serde(default)]
     pub logging: LoggingConfig,
     /// The memory and the disk space that the node may use.
+    #[serde(default)]
     pub resources: ResourcesConfig,
     /// The record of who has done what.
+    #[serde(default)]
     pub access_log: AccessLogConfig,
     /// How the cluster is created.
+    #[serde(default, skip_serializing_if = "BootstrapConfig::is_default")]
     pub bootstrap: BootstrapConfig,
+    #[serde(default, skip_serializing_if = "NetworkConfig::is_default")]
     pub(crate) network: NetworkConfig,
+    #[serde(skip)]
     pub(crate) given_sizes: GivenSizes,
 }
 
@@ -260,6 +267,9 @@ pub struct TlsConfig {
     /// Additional CAs whose client certificates the HTTPS API accepts. `None` means only `ca`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api_client_ca: Option<PathBuf>,
+    /// A file with certificate revocation lists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub crl: Option<PathBuf>,
 }
 
 /// Sizes on disk and in memory.
@@ -286,6 +296,7 @@ impl Default for TlsConfig {
             api_cert: default_api_cert(),
             api_key: default_api_key(),
             api_client_ca: None,
+            crl: None,
         }
     }
 }
@@ -380,7 +391,6 @@ impl Configuration {
             cluster,
             node,
             tls: TlsConfig::default(),
-            crl: None,
             api: ApiConfig::default(),
             storage: StorageConfig::default(),
             logging: LoggingConfig::default(),

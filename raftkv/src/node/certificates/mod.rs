@@ -75,7 +75,7 @@ impl Certificates {
     pub(crate) fn load(config: &Configuration, https_options: HttpsOptions) -> Result<Certificates, StartError> {
         let files = CertificateFiles::of(config);
         let identity = format!("raftkv://{}/node/{}", config.cluster.id, config.node.id);
-        let revocation_file = config.crl.as_deref().map(RevocationFile::load).transpose()?;
+        let revocation_file = config.tls.crl.as_deref().map(RevocationFile::load).transpose()?;
         let revocations = revocation_file.as_ref().map(RevocationFile::revocations).unwrap_or_default();
         let in_use = InUse::check(files.read()?, &files, &identity, https_options, revocations)?;
         Ok(Certificates {

@@ -59,7 +59,7 @@ impl FileCheck {
             data_dir,
             identity,
             pem_files,
-            crl: config.crl.clone(),
+            crl: config.tls.crl.clone(),
             intact_crl: Cell::default(),
         }
     }
