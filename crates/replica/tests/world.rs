@@ -12,8 +12,8 @@ use raft::{
 use raftkv_replica::cluster::directory::{DirectoryMember, MemberDirectory};
 use raftkv_replica::consensus::driver::{
     ApplyEntries, ApplyJob, ChangeRefusal, ChangeReport, ChangeRequest, Driver, DriverConfig, EarlyRenewals,
-    EntryWaiters, FileSettings, Host, Input, MemberEdit, PersistJob, ReadRefusal, ReadWaiter, RestoredDisk,
-    SpaceLimits, StateFacts, TransferRefusal, WriteOutcome, WriteRefusal, WriteRequest,
+    EntryWaiters, FileSettings, Host, Input, Measurements, MemberEdit, PersistJob, ReadRefusal, ReadWaiter,
+    RestoredDisk, SpaceLimits, StateFacts, TransferRefusal, WriteOutcome, WriteRefusal, WriteRequest,
 };
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -24,6 +24,7 @@ use std::time::Duration;
 use storage::format::{STATE_FORMAT, STATE_FORMAT_OLDEST};
 use storage::payload::{BatchDecoder, Command, EncodedCommand, Put, StoredSettings};
 use storage::state::{Outcome, Tally, Work};
+use storage::wal::PurgeStep;
 
 /// A driver's requests that have not been executed yet, and its latest reports.
 #[derive(Default)]
@@ -58,7 +59,7 @@ impl Host for SharedHost {
     fn persist(&mut self, job: PersistJob) {
         self.0.borrow_mut().persists.push_back(job);
     }
-    fn send(&mut self, to: NodeId, message: Message) {
+    fn send(&mut self, to: NodeId, message: Message, _signed_vote: bytes::Bytes) {
         self.0.borrow_mut().messages.push_back((to, message));
     }
     fn apply(&mut self, job: ApplyJob) {
@@ -99,9 +100,11 @@ impl Host for SharedHost {
         None
     }
 
-    fn send_signed(&mut self, to: NodeId, message: Message, _signed_vote: bytes::Bytes) {
-        self.send(to, message);
-    }
+    fn abandon_snapshot(&mut self) {}
+
+    fn purge_log(&mut self, _step: PurgeStep) {}
+
+    fn measured(&mut self, _measurements: Measurements) {}
 
     fn report_lost_log(&mut self, _peer: NodeId, _timestamp: u64) {}
 

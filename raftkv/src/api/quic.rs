@@ -178,12 +178,12 @@ fn caller(client: &Identity, source: &Arc<Source>) -> Caller {
 struct QuicAnswer(Responder);
 
 impl Answer for QuicAnswer {
-    fn send(self, response: Response) {
-        self.0.answer(response);
-    }
-
-    fn send_holding(self, response: Response, memory: Reservation) {
-        self.0.answer_holding(response, Box::new(memory));
+    fn respond(self, outcome: Result<Response, Refusal>, memory: Option<Reservation>) {
+        let response = outcome.unwrap_or_else(Response::from);
+        match memory {
+            Some(memory) => self.0.answer_holding(response, Box::new(memory)),
+            None => self.0.answer(response),
+        }
     }
 
     fn interest(&self) -> Interest {

@@ -103,11 +103,7 @@ impl Host for ThreadHost {
         self.log.send(LogJob::Persist(job));
     }
 
-    fn send(&mut self, to: NodeId, message: Message) {
-        self.send_signed(to, message, Bytes::new());
-    }
-
-    fn send_signed(&mut self, to: NodeId, message: Message, signed_vote: Bytes) {
+    fn send(&mut self, to: NodeId, message: Message, signed_vote: Bytes) {
         if let Err(error) = self.links.send(to, message, signed_vote) {
             tracing::trace!(%error, "a message was not sent");
             self.metrics.send_failures.get_or_create(&crate::metrics::peer_label(to)).inc();

@@ -119,8 +119,8 @@ impl Handles {
             load: LoadMeter::default(),
             runtime: tokio::runtime::Handle::current(),
         });
-        let service = Service::new(config.requests(), Arc::new(ServerHost::new(config, node.clone())))
-            .with_capacity(node.memory.capacity(config.api.delete_keys_max));
+        let capacity = node.memory.capacity(config.api.delete_keys_max);
+        let service = Service::new(config.requests(), capacity, Arc::new(ServerHost::new(config, node.clone())));
         let executor = Executor::new(service, node.clone(), certificates.credentials().clone());
         let is_planned = config.cluster.joining || recovered.directories.needs_confirmations();
         let started_empty = is_planned && !crate::node::disk::quarantine::is_used(&config.node.data_dir);

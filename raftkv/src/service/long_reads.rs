@@ -95,7 +95,7 @@ impl LongReads {
         let granted = granted.filter(|granted| bytes <= granted.amount() + SMALL_RESPONSE_BYTES_MAX);
         let take = || self.node.ledger.account(answer.source().as_deref()).try_take(Resource::Responses, bytes);
         let Some(memory) = granted.or_else(take) else { return Err(Dropped { answer, bytes }) };
-        answer.send_holding(response, memory);
+        answer.respond(Ok(response), Some(memory));
         Ok(())
     }
 

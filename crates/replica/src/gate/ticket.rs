@@ -162,23 +162,9 @@ pub(super) struct Recorded<H: GateHost, A> {
 }
 
 impl<H: GateHost, A: Answer> Answer for Recorded<H, A> {
-    fn send(self, response: Response) {
-        if let Response::Error(error) = response {
-            return self.refuse(Box::new(error));
-        }
-        self.record.finish(Ok(Some(&response)));
-        self.answer.send(response);
-    }
-
-    fn refuse(self, refusal: impl Into<Refusal>) {
-        let refusal = refusal.into();
-        self.record.finish(Err(&refusal));
-        self.answer.refuse(refusal);
-    }
-
-    fn send_holding(self, response: Response, memory: Reservation) {
-        self.record.finish(Ok(Some(&response)));
-        self.answer.send_holding(response, memory);
+    fn respond(self, outcome: Result<Response, Refusal>, memory: Option<Reservation>) {
+        self.record.finish(outcome.as_ref().map(Some));
+        self.answer.respond(outcome, memory);
     }
 
     fn interest(&self) -> Interest {

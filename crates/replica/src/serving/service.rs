@@ -37,24 +37,23 @@ use wire::ErrorCode;
 /// Sends the response to one request. If it is dropped without sending, the client learns that the
 /// node has abandoned the request.
 pub trait Answer: Send + Sized + 'static {
-    /// Sends the response. Must not block.
-    fn send(self, response: Response);
-    /// Sends an error, and keeps its type for a receiver in this process.
-    fn refuse(self, refusal: impl Into<Refusal>) {
-        self.send(refusal.into().into());
-    }
-
-    /// Like [`send`](Answer::send), for a response whose memory has been reserved.
-    fn send_holding(self, response: Response, _memory: Reservation) {
-        self.send(response);
-    }
-
+    /// Sends the outcome. A large response comes with the memory that is reserved for it. Must not block.
+    fn respond(self, outcome: Result<Response, Refusal>, memory: Option<Reservation>);
     /// Returns a function that tells whether the client still waits. It is called during long work,
     /// from other threads.
     fn interest(&self) -> Interest;
     /// Returns the caller, by which the cluster shares its capacity.
-    fn source(&self) -> Option<Arc<Source>> {
-        None
+    fn source(&self) -> Option<Arc<Source>>;
+
+    /// Responds with a small response, which may be an error.
+    fn send(self, response: Response) {
+        let Response::Error(error) = response else { return self.respond(Ok(response), None) };
+        self.refuse(Box::new(error));
+    }
+
+    /// Responds with an error.
+    fn refuse(self, refusal: impl Into<Refusal>) {
+        self.respond(Err(refusal.into()), None);
     }
 }
 
@@ -79,14 +78,10 @@ pub trait ServiceHost: Send + Sync + 'static {
     fn age(&self) -> Option<Duration>;
     /// Whether the state may have been older at the start than what this node had served before.
     /// See [`ShutdownNote`](crate::disk::shutdown_note::ShutdownNote).
-    fn has_gone_back(&self) -> bool {
-        false
-    }
+    fn has_gone_back(&self) -> bool;
 
     /// Whether the driver has decided that clients must use other nodes.
-    fn is_unfit(&self) -> bool {
-        false
-    }
+    fn is_unfit(&self) -> bool;
 
     /// The members.
     fn members(&self) -> &Arc<Members>;
@@ -97,9 +92,7 @@ pub trait ServiceHost: Send + Sync + 'static {
     }
     /// Calls `then` once the node has had time to learn whether it was removed while it was down.
     /// Only a node that has just started waits for that.
-    fn when_settled(&self, then: impl FnOnce() + Send + 'static) {
-        then();
-    }
+    fn when_settled(&self, then: impl FnOnce() + Send + 'static);
     /// Returns the time by the clock that dates certificates, in milliseconds since 1970.
     fn wall_clock_ms(&self) -> u64;
     /// Calls `then` once the wall clock shows this time, which is at most a second away.
@@ -111,9 +104,7 @@ pub trait ServiceHost: Send + Sync + 'static {
     fn answer_query(&self, query: Query, sender: Permissions, answer: impl Answer);
     /// Whether the next get of this client should go to [`answer_large_get`](ServiceHost::answer_large_get)
     /// without being read first.
-    fn expects_large_get(&self, _answer: &impl Answer) -> bool {
-        false
-    }
+    fn expects_large_get(&self, answer: &impl Answer) -> bool;
 
     /// Responds to a get whose value is probably large. The host may drop the response and `read` it later.
     fn answer_large_get(
@@ -121,9 +112,7 @@ pub trait ServiceHost: Send + Sync + 'static {
         response: Option<Response>,
         read: impl Fn() -> Response + Send + Sync + 'static,
         answer: impl Answer,
-    ) {
-        answer.send(response.unwrap_or_else(read));
-    }
+    );
 
     /// Responds with the node's status. The request may ask to wait for a new leader first.
     fn answer_status(&self, request: wire::StatusRequest, answer: impl Answer);
@@ -152,21 +141,16 @@ pub struct Service<H> {
 }
 
 impl<H: ServiceHost> Service<H> {
-    /// Creates a service that enforces `limits` on all requests, unless others are set in the cluster.
-    pub fn new(limits: RequestLimits, host: Arc<H>) -> Service<H> {
-        Service { limits, delete_keys_max: requests::KEYS_MAX, capacity: Capacity::UNLIMITED, host }
+    /// Creates a service that enforces `limits` on all requests, unless others are set in the cluster. It
+    /// refuses the writes that exceed the node's `capacity`.
+    pub fn new(limits: RequestLimits, capacity: Capacity, host: Arc<H>) -> Service<H> {
+        Service { limits, delete_keys_max: requests::KEYS_MAX, capacity, host }
     }
 
     /// Returns a service for the same node, in which one request may delete this many keys.
     #[must_use]
     pub fn with_delete_keys_max(&self, delete_keys_max: u32) -> Service<H> {
         Service { delete_keys_max, host: self.host.clone(), ..*self }
-    }
-
-    /// Returns a service that refuses the writes for which the node has too little memory.
-    #[must_use]
-    pub fn with_capacity(self, capacity: Capacity) -> Service<H> {
-        Service { capacity, ..self }
     }
 
     /// Returns the node that hosts the service.

@@ -5,6 +5,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use protocol::proto::client as wire;
+use protocol::sharing::Source;
 use protocol::sharing::{Kind, Ledger, Plan, Reservation, Resource};
 use protocol::{Request, Response};
 use raft::{Entry, EntryKind, LogIndex, Membership, NodeId, Term};
@@ -16,6 +17,7 @@ use raftkv_replica::gate::{Caller, Gate, GateHost, Intent, Operation, Record, Ro
 use raftkv_replica::serving::access::Permissions;
 use raftkv_replica::serving::login;
 use raftkv_replica::serving::refusal::Refusal;
+use raftkv_replica::serving::requests::capacity::Capacity;
 use raftkv_replica::serving::requests::{Query, Refused, RequestLimits};
 use raftkv_replica::serving::runtime::Runtime;
 use raftkv_replica::serving::service::{Answer, Interest, Service, ServiceHost};
@@ -100,7 +102,7 @@ impl Node {
         let ledger = Ledger::new(Plan::of(1 << 30), ());
         let host =
             Arc::new(Host { state: SharedState::of(&machine), machine: Mutex::new(machine), members, script, ledger });
-        let node = Node { gate: Gate::new(Arc::new(Service::new(LIMITS, host.clone()))), host };
+        let node = Node { gate: Gate::new(Arc::new(Service::new(LIMITS, Capacity::UNLIMITED, host.clone()))), host };
         node.commit_user("admin", &["root"]);
         node.commit_user("guest", &[]);
         node
@@ -303,6 +305,27 @@ impl ServiceHost for Host {
         (!self.has_gone_back() && !self.script.lock().has_just_started).then_some(Duration::ZERO)
     }
 
+    fn is_unfit(&self) -> bool {
+        false
+    }
+
+    fn when_settled(&self, then: impl FnOnce() + Send + 'static) {
+        then();
+    }
+
+    fn expects_large_get(&self, _answer: &impl Answer) -> bool {
+        false
+    }
+
+    fn answer_large_get(
+        &self,
+        response: Option<Response>,
+        read: impl Fn() -> Response + Send + Sync + 'static,
+        answer: impl Answer,
+    ) {
+        answer.send(response.unwrap_or_else(read));
+    }
+
     fn has_gone_back(&self) -> bool {
         self.script.lock().has_gone_back
     }
@@ -353,12 +376,12 @@ impl Record for Unrecorded {
 struct Reply(oneshot::Sender<Result<Response, Refusal>>);
 
 impl Answer for Reply {
-    fn send(self, response: Response) {
-        self.0.send(Refusal::decode(response)).unwrap();
+    fn respond(self, outcome: Result<Response, Refusal>, _memory: Option<Reservation>) {
+        self.0.send(outcome).unwrap();
     }
 
-    fn refuse(self, refusal: impl Into<Refusal>) {
-        self.0.send(Err(refusal.into())).unwrap();
+    fn source(&self) -> Option<Arc<Source>> {
+        None
     }
 
     fn interest(&self) -> Interest {

@@ -224,18 +224,9 @@ impl PendingResponse {
 }
 
 impl Answer for PendingResponse {
-    fn send(self, response: Response) {
-        let outcome = if let Response::Error(error) = response { Err(Box::new(error).into()) } else { Ok(response) };
+    fn respond(self, outcome: Result<Response, Refusal>, memory: Option<Reservation>) {
         // The client may have disconnected.
-        let _ = self.answer.send((outcome, None));
-    }
-
-    fn refuse(self, refusal: impl Into<Refusal>) {
-        let _ = self.answer.send((Err(refusal.into()), None));
-    }
-
-    fn send_holding(self, response: Response, memory: Reservation) {
-        let _ = self.answer.send((Ok(response), Some(memory)));
+        let _ = self.answer.send((outcome, memory));
     }
 
     fn interest(&self) -> Interest {

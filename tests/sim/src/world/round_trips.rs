@@ -12,11 +12,13 @@ use crate::settings::Settings;
 use crate::workload::LIMITS;
 use parking_lot::Mutex;
 use protocol::proto::client as wire;
+use protocol::sharing::Reservation;
 use protocol::sharing::Source;
 use protocol::{Request, Response};
 use raft::{NodeId, Role};
 use replica::consensus::driver::{DriverSizes, SpaceLimits};
 use replica::gate::{Api, Caller, Gate, Principal};
+use replica::serving::refusal::Refusal;
 use replica::serving::service::{Answer, Interest};
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,8 +41,12 @@ struct Waits {
 struct Pending(Arc<Mutex<Option<Response>>>);
 
 impl Answer for Pending {
-    fn send(self, response: Response) {
-        *self.0.lock() = Some(response);
+    fn respond(self, outcome: Result<Response, Refusal>, _memory: Option<Reservation>) {
+        *self.0.lock() = Some(outcome.unwrap_or_else(Response::from));
+    }
+
+    fn source(&self) -> Option<Arc<Source>> {
+        None
     }
 
     fn interest(&self) -> Interest {

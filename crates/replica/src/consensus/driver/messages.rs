@@ -71,10 +71,8 @@ impl<H: Host> Driver<H> {
             Duration::ZERO
         };
         message.marks = self.timestamp_echoes.of_message(now, to, doubt);
-        match self.signed_vote_for(to, &message) {
-            Some(signed_vote) => self.host.send_signed(to, message, signed_vote),
-            None => self.host.send(to, message),
-        }
+        let signed_vote = self.signed_vote_for(to, &message).unwrap_or_default();
+        self.host.send(to, message, signed_vote);
     }
 
     /// Returns the last instant at which no node can have applied an entry after `commit`, or `None` if this node is

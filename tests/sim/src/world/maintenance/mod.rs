@@ -14,10 +14,12 @@ use prost::Message;
 use protocol::kv::Put;
 use protocol::proto::admin::request::Kind;
 use protocol::proto::client::ErrorCode;
+use protocol::sharing::{Reservation, Source};
 use protocol::{Request, Response};
 use raft::NodeId;
 use replica::gate::{self, Api, Intent, Principal};
 use replica::serving::access::Requester;
+use replica::serving::refusal::Refusal;
 use replica::serving::service::{Answer, Interest};
 use std::sync::Arc;
 
@@ -53,9 +55,13 @@ impl World {
 struct Caller(oneshot::Sender<Response>);
 
 impl Answer for Caller {
-    fn send(self, response: Response) {
+    fn respond(self, outcome: Result<Response, Refusal>, _memory: Option<Reservation>) {
         // The task may have stopped waiting.
-        drop(self.0.send(response));
+        drop(self.0.send(outcome.unwrap_or_else(Response::from)));
+    }
+
+    fn source(&self) -> Option<Arc<Source>> {
+        None
     }
 
     fn interest(&self) -> Interest {

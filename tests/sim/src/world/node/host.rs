@@ -109,10 +109,6 @@ impl Host for SimHost {
         self.request(HostRequest::Persist(job));
     }
 
-    fn send(&mut self, to: NodeId, message: Message) {
-        self.send_signed(to, message, Bytes::new());
-    }
-
     fn apply(&mut self, job: ApplyJob) {
         self.request(HostRequest::Apply(job));
     }
@@ -199,7 +195,7 @@ impl Host for SimHost {
         self.0.key.sign_vote(vote)
     }
 
-    fn send_signed(&mut self, to: NodeId, message: Message, signed_vote: Bytes) {
+    fn send(&mut self, to: NodeId, message: Message, signed_vote: Bytes) {
         self.request(HostRequest::Send(to, message, signed_vote));
     }
 

@@ -13,6 +13,7 @@ use crate::world::{AtClient, Event, InProcess, World};
 use parking_lot::Mutex;
 use protocol::proto::client as wire;
 use protocol::settings::is_quota_exceeded;
+use protocol::sharing::Reservation;
 use protocol::sharing::{Ledger, Plan, Resource, Source};
 use protocol::{Reception, Request, Response};
 use replica::cluster::members::{Members, Standing};
@@ -107,10 +108,11 @@ impl SimServiceHost {
             gets_per_shortage: settings.gets_per_shortage,
             gets: AtomicU64::new(1),
         };
-        let service = Service::new(settings.limits, Arc::new(service_host));
+
         let small = Capacity { transaction_delete_keys_max: 2, keys_with_ttl_max: 2 };
         let capacity = if settings.delete_keys_max < 10 { small } else { Capacity::UNLIMITED };
-        Arc::new(service.with_capacity(capacity).with_delete_keys_max(settings.delete_keys_max))
+        let service = Service::new(settings.limits, capacity, Arc::new(service_host));
+        Arc::new(service.with_delete_keys_max(settings.delete_keys_max))
     }
 
     fn lacks_memory(&self) -> bool {
@@ -248,8 +250,8 @@ struct ResponseSender {
 }
 
 impl Answer for ResponseSender {
-    fn send(self, response: Response) {
-        self.answers.put((self.number, Reply::Call(response)));
+    fn respond(self, outcome: Result<Response, Refusal>, _memory: Option<Reservation>) {
+        self.answers.put((self.number, Reply::Call(outcome.unwrap_or_else(Response::from))));
     }
 
     fn interest(&self) -> Interest {

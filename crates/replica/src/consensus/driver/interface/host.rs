@@ -13,8 +13,8 @@ pub trait Host {
     /// Writes to the log, and reports with [`Input::Durable`]. Jobs must be written in order.
     fn persist(&mut self, job: PersistJob);
     /// Sends a message with its entries attached. If the host drops the message, it reports
-    /// [`Input::Unreachable`].
-    fn send(&mut self, to: NodeId, message: Message);
+    /// [`Input::Unreachable`]. Unless `signed_vote` is empty, it reaches the peer's driver as [`Input::SignedVote`].
+    fn send(&mut self, to: NodeId, message: Message, signed_vote: Bytes);
     /// Applies entries, calls their waiters, and reports with [`Input::Applied`]. Jobs must be
     /// applied in order.
     fn apply(&mut self, job: ApplyJob);
@@ -25,15 +25,14 @@ pub trait Host {
     /// Fetches a snapshot; report with [`Input::SnapshotFetched`] or [`Input::SnapshotFailed`].
     fn fetch_snapshot(&mut self, fetch: raft::FetchSnapshot);
     /// Makes the current fetch fail, unless it is already complete. Its outcome is reported as usual.
-    fn abandon_snapshot(&mut self) {}
+    fn abandon_snapshot(&mut self);
     /// Switches to the fetched snapshot after all jobs under way, then resets the log; report with
     /// [`Input::SnapshotInstalled`].
     fn install_snapshot(&mut self, install: raft::InstallSnapshot);
     /// Drops the log up to `position`; report with [`Input::Compacted`].
     fn compact(&mut self, position: LogPosition);
-    /// Does a step of a purge after the earlier jobs of the log; report with [`Input::PurgeStepDone`]. Only a
-    /// host that sends [`Input::PurgeLog`] needs it.
-    fn purge_log(&mut self, _step: PurgeStep) {}
+    /// Does a step of a purge after the earlier jobs of the log; report with [`Input::PurgeStepDone`].
+    fn purge_log(&mut self, step: PurgeStep);
     /// Asks RocksDB to flush in the background, and reports the flushed index with
     /// [`Input::Flushed`].
     fn request_flush(&mut self);
@@ -56,9 +55,6 @@ pub trait Host {
     fn set_repair_marker(&mut self, repair: Option<RepairId>) -> bool;
     /// Fills in the cluster name and signs the vote, if this node has a signing key.
     fn sign_vote(&mut self, vote: proof::Vote) -> Option<proof::SignedVote>;
-    /// Like [`send`](Host::send), with this node's signed vote, which reaches the peer's driver as
-    /// [`Input::SignedVote`].
-    fn send_signed(&mut self, to: NodeId, message: Message, signed_vote: Bytes);
     /// Sends [`Input::LostLog`] to a peer that has lost entries that it had acknowledged. The host may
     /// drop the notice, because it is repeated.
     fn report_lost_log(&mut self, peer: NodeId, timestamp: u64);
@@ -66,12 +62,10 @@ pub trait Host {
     /// false if it was certainly not sent.
     fn send_to_replica(&mut self, to: NodeId, message: ReplicaMessage) -> bool;
     /// The bytes of forwarded writes and entries that wait for the link to a peer.
-    fn unsent_bytes(&self, _to: NodeId) -> usize {
-        0
-    }
+    fn unsent_bytes(&self, to: NodeId) -> usize;
     /// Calls [`EarlyRenewals::answer`] on a thread that may wait for the disk.
     fn answer_renewals(&mut self, renewals: EarlyRenewals);
 
     /// Called about twice a second.
-    fn measured(&mut self, _measurements: Measurements) {}
+    fn measured(&mut self, measurements: Measurements);
 }
