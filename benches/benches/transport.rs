@@ -16,8 +16,7 @@ use protocol::{PeerSet, Request, Response};
 use raft::{Body, Entry, EntryKind, LogIndex, LogPosition, Message, NodeId, Term};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use transport::{
     ClientConnection, ClientLimits, ClientListener, ClientService, Credentials, Inbound, PathOrder, PeerConfig,
@@ -140,7 +139,7 @@ async fn messages(authority: &Authority, payload_bytes: usize, duration: Duratio
 async fn main() {
     let seconds = std::env::args().nth(1).and_then(|text| text.parse().ok()).unwrap_or(3);
     let duration = Duration::from_secs(seconds);
-    let authority = Authority::create(ClusterId::new("bench").unwrap()).unwrap();
+    let authority = Authority::create(&ClusterId::new("bench").unwrap(), pki::Algorithm::default()).unwrap();
     calls(&authority, 1, 1, duration).await;
     calls(&authority, 1, 64, duration).await;
     calls(&authority, 1, 1000, duration).await;

@@ -101,7 +101,7 @@ fn flush(folder: &Path) -> u64 {
 
 fn get(folder: &Path) -> u64 {
     let (reader, keys) = (filled(folder).reader(), (0..KEYS).map(key).collect::<Vec<_>>());
-    counted(&mut || assert!(keys.iter().all(|key| reader.get_newest_shared(key).unwrap().1.is_some())));
+    counted(&mut || assert!(keys.iter().all(|key| reader.get_newest(key).unwrap().1.is_some())));
     KEYS
 }
 

@@ -127,7 +127,7 @@ struct Cluster {
 
 impl Cluster {
     fn of(scripts: Vec<Vec<Vec<Act>>>) -> Cluster {
-        let authority = Authority::create(ClusterId::new("main").unwrap()).unwrap();
+        let authority = Authority::create(&ClusterId::new("main").unwrap(), pki::Algorithm::default()).unwrap();
         let nodes = (1..).zip(scripts).map(|(id, watches)| {
             let issued = authority.issue_node(NodeId(id), Validity::lasting(LEAF_VALIDITY)).unwrap();
             let credentials =
@@ -216,7 +216,7 @@ async fn a_watch_ends_when_its_client_is_not_let_in_any_more() {
     let (listener, address, script) = cluster.nodes.pop().unwrap();
     drop(listener);
     // The node comes back at the same address, with a certificate from another CA.
-    let others = Authority::create(ClusterId::new("main").unwrap()).unwrap();
+    let others = Authority::create(&ClusterId::new("main").unwrap(), pki::Algorithm::default()).unwrap();
     let issued = others.issue_node(NodeId(1), Validity::lasting(LEAF_VALIDITY)).unwrap();
     let credentials =
         Credentials::from_pem(others.certificate_pem(), &issued.certificate_pem, &issued.key_pem).unwrap();

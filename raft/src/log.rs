@@ -291,13 +291,6 @@ impl<'a> LogView<'a> {
         self.log.last_index()
     }
 
-    /// Returns the first index in memory, or the index after [`LogView::last_index`] if nothing is
-    /// cached.
-    #[must_use]
-    pub fn cached_first_index(&self) -> LogIndex {
-        self.log.cache_first()
-    }
-
     /// Returns the term of the entry at `index`, or of the last compacted entry. `None` if the
     /// entry is older or does not exist yet.
     #[must_use]

@@ -147,7 +147,7 @@ impl Founding {
     /// Writes everything except the contents of the data directories. The caller must finish the
     /// returned directory.
     pub fn begin(&self, out: &Path, nodes: &[NodeSpec]) -> anyhow::Result<NewDirectory> {
-        let authority = Authority::create_with(&self.cluster.id.parse()?, self.algorithm);
+        let authority = Authority::create(&self.cluster.id.parse()?, self.algorithm);
         self.begin_with(out, nodes, &authority.context("cannot create the certificate authority")?, NodeId(1))
     }
 
@@ -367,20 +367,11 @@ fn node_config(cluster: &ClusterConfig, node: &NodeSpec, member: &MemberConfig) 
 
 /// Returns the files, other than certificates, for the first start of a node that was added to a
 /// running cluster. Each item is a path relative to the node's directory, and the file's contents.
-/// The node's HTTPS port is disabled.
+/// The node's HTTPS port is enabled only if it has a certificate for that port.
 ///
 /// # Errors
 /// Fails if the node is not a member, or if an address is invalid.
-pub fn joining_files(
-    cluster: &ClusterConfig,
-    members: &[MemberConfig],
-    node: u64,
-) -> anyhow::Result<Vec<(String, String)>> {
-    joining_files_for(cluster, &RetentionConfig::default(), members, node, false)
-}
-
-/// Like [`joining_files`], for a node that may have a certificate for its HTTPS port.
-pub(crate) fn joining_files_for(
+pub(crate) fn joining_files(
     cluster: &ClusterConfig,
     retention: &RetentionConfig,
     members: &[MemberConfig],

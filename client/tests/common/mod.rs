@@ -296,7 +296,10 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn new(name: &str) -> Cluster {
-        Cluster { authority: Authority::create(ClusterId::new(name).unwrap()).unwrap(), listeners: Vec::new() }
+        Cluster {
+            authority: Authority::create(&ClusterId::new(name).unwrap(), pki::Algorithm::default()).unwrap(),
+            listeners: Vec::new(),
+        }
     }
 
     pub fn start(&mut self, script: Script) -> (String, Arc<Script>) {

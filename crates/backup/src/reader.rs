@@ -122,7 +122,7 @@ mod tests {
         for (name, data) in files {
             fs::write(folder.path().join(name), data).unwrap();
         }
-        let source = Source::new(folder.path(), Contents::default()).unwrap();
+        let source = Source::new(folder.path(), crate::Lineage::default(), Contents::default()).unwrap();
         assert!(source.block(source.blocks()).is_err());
         let blocks = (0..source.blocks()).flat_map(|number| source.block(number).unwrap());
         source.header().iter().copied().chain(blocks).collect()

@@ -18,16 +18,11 @@ pub struct Source {
 }
 
 impl Source {
-    /// Lists the files in the directory and builds the header.
+    /// Lists the files in the directory and builds the header, which records the history of the state.
     ///
     /// # Errors
     /// Fails if the directory cannot be read.
-    pub fn new(folder: &Path, contents: Contents) -> io::Result<Source> {
-        Source::with_lineage(folder, Lineage::default(), contents)
-    }
-
-    /// Like [`new`](Source::new), and records which history the state belongs to.
-    pub fn with_lineage(folder: &Path, lineage: Lineage, contents: Contents) -> io::Result<Source> {
+    pub fn new(folder: &Path, lineage: Lineage, contents: Contents) -> io::Result<Source> {
         let (mut files, mut ends) = (Vec::new(), Vec::new());
         for entry in fs::read_dir(folder)? {
             let entry = entry?;

@@ -107,15 +107,7 @@ impl Authority {
     ///
     /// # Errors
     /// When the cryptographic library cannot create or use a key.
-    pub fn create(cluster: ClusterId) -> Result<Authority, PkiError> {
-        Authority::create_with(&cluster, Algorithm::default())
-    }
-
-    /// Like [`create`](Authority::create), with this algorithm.
-    ///
-    /// # Errors
-    /// The same as for `create`.
-    pub fn create_with(cluster: &ClusterId, algorithm: Algorithm) -> Result<Authority, PkiError> {
+    pub fn create(cluster: &ClusterId, algorithm: Algorithm) -> Result<Authority, PkiError> {
         let key = PrivateKey::generate(algorithm)?;
         let params = signer_params(AUTHORITY_COMMON_NAME, cluster, 1, Validity::lasting(AUTHORITY_VALIDITY));
         Authority::load(&params.self_signed(&key).map_err(PkiError::Issue)?.pem(), key.pem())
@@ -355,7 +347,7 @@ mod tests {
 
     #[test]
     fn an_authority_survives_being_written_and_loaded() {
-        let made = Authority::create(ClusterId::new("a".repeat(63)).unwrap()).unwrap();
+        let made = Authority::create(&ClusterId::new("a".repeat(63)).unwrap(), Algorithm::default()).unwrap();
         let loaded = Authority::load(made.certificate_pem(), &made.key_pem()).unwrap();
         assert_eq!(loaded.cluster(), made.cluster());
         let issued = loaded.issue_node(NodeId(7), Validity::lasting(LEAF_VALIDITY)).unwrap();
@@ -366,8 +358,8 @@ mod tests {
 
     #[test]
     fn key_of_another_authority_is_refused() {
-        let one = Authority::create(ClusterId::new("one").unwrap()).unwrap();
-        let other = Authority::create(ClusterId::new("one").unwrap()).unwrap();
+        let one = Authority::create(&ClusterId::new("one").unwrap(), Algorithm::default()).unwrap();
+        let other = Authority::create(&ClusterId::new("one").unwrap(), Algorithm::default()).unwrap();
         assert!(matches!(
             Authority::load(one.certificate_pem(), &other.key_pem()),
             Err(PkiError::AuthorityKeyMismatch)
@@ -376,14 +368,14 @@ mod tests {
 
     #[test]
     fn a_leaf_certificate_is_not_an_authority() {
-        let authority = Authority::create(ClusterId::new("one").unwrap()).unwrap();
+        let authority = Authority::create(&ClusterId::new("one").unwrap(), Algorithm::default()).unwrap();
         let leaf = authority.issue_client("admin", Validity::lasting(LEAF_VALIDITY)).unwrap();
         assert!(matches!(Authority::load(&leaf.certificate_pem, &leaf.key_pem), Err(PkiError::AuthorityCertificate)));
     }
 
     #[test]
     fn a_certificate_for_https_has_hosts_and_no_identity() {
-        let authority = Authority::create(ClusterId::new("one").unwrap()).unwrap();
+        let authority = Authority::create(&ClusterId::new("one").unwrap(), Algorithm::default()).unwrap();
         let issued = authority.issue_https("kv1.example", Validity::lasting(DAY)).unwrap();
         let (_, pem) = x509_parser::pem::parse_x509_pem(issued.certificate_pem.as_bytes()).unwrap();
         assert_eq!(Identity::from_certificate(&pem.contents), Err(IdentityError::Missing));

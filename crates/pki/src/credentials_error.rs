@@ -93,7 +93,7 @@ fn after_expiry(path: &Path) -> String {
     )
 }
 
-/// The variants are released and cannot get a field for this, so the advice looks at the file again.
+/// Reads the file again, because users of `raftkv-client` may name every field of a variant.
 fn is_from_outside_ca(path: &Path) -> bool {
     let text = crate::small_file::read_to_string(path).unwrap_or_default();
     Certificate::first(&text).is_some_and(|certificate| certificate.is_from_outside_ca())

@@ -123,11 +123,8 @@ impl Downloads {
         })?;
         // The checkpoint may contain writes from after a revocation.
         ticket.admitted.check(None)?;
-        let source = Source::with_lineage(
-            &checkpoint.folder,
-            lineage(ticket),
-            contents(&self.settings, &self.node_name, summary),
-        );
+        let source =
+            Source::new(&checkpoint.folder, lineage(ticket), contents(&self.settings, &self.node_name, summary));
         let source =
             source.map_err(|cause| Refusal::new(ErrorCode::Internal, format!("cannot list the snapshot: {cause}")))?;
         let snapshot = wire::Snapshot { id, header: Bytes::copy_from_slice(source.header()), blocks: source.blocks() };

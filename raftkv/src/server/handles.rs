@@ -64,7 +64,7 @@ impl Handles {
         let freshness = Arc::new(Freshness::new(clock));
         // This is the membership in the state. The driver reports newer memberships when it starts.
         let membership = &recovered.restored.membership;
-        let members = Arc::new(Members::with_moves(
+        let members = Arc::new(Members::new(
             NodeId(config.node.id),
             MemberDirectory::founding(config),
             membership,

@@ -10,7 +10,7 @@ use crate::config::{Configuration, MemberConfig};
 use crate::node::blocking::blocking;
 use crate::node::threads::watches::WatchHub;
 use crate::node::watch_event::SharedEvent;
-use crate::provision::joining_files_for;
+use crate::provision::joining_files;
 use protocol::Response;
 use protocol::proto::client as wire;
 use protocol::sharing::{Account, Ledger, Resource};
@@ -169,13 +169,7 @@ impl ServiceHost for ServerHost {
                 client: member.client_address.clone(),
             })
             .collect();
-        match joining_files_for(
-            &self.inherited.cluster,
-            &self.inherited.retention,
-            &members,
-            request.node,
-            request.https,
-        ) {
+        match joining_files(&self.inherited.cluster, &self.inherited.retention, &members, request.node, request.https) {
             Ok(files) => Response::NodeConfig(wire::NodeConfigReply {
                 cluster: self.inherited.cluster.id.clone(),
                 files: files.into_iter().map(|(path, text)| wire::NodeFile { path, text }).collect(),

@@ -59,9 +59,7 @@ pub use audit::{AuditLog, AuditRecord, AuditSettings, PendingReceipt};
 pub use engine::disk_reads::DiskReads;
 pub use engine::layered::{Base, Layered, LayeredBatch, LayeredCursor, LayeredSnapshot, Row};
 pub use engine::memory::{MemoryBatch, MemoryCursor, MemoryEngine, MemorySnapshot};
-pub use engine::rocks::{
-    RocksBatch, RocksCursor, RocksEngine, RocksOptions, RocksSnapshot, RocksStatistics, ScrubPosition,
-};
+pub use engine::rocks::{RocksEngine, RocksOptions, RocksSnapshot, RocksStatistics, ScrubPosition};
 pub use engine::{Batch, Cursor, Engine, EngineError, Snapshot, Table};
 pub use error::{CorruptRow, ReadError, StateError};
 pub use machine::{Bootstrap, StateMachine};

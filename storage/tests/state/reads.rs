@@ -244,7 +244,7 @@ fn reads_match_their_revision<E: Engine + Send + Sync>(mut machine: raftkv_stora
             let mut reads = Vec::new();
             while !done.load(Ordering::Acquire) {
                 for key in [&b"even"[..], b"odd"] {
-                    let (revision, found) = reader.get_newest(key).unwrap();
+                    let (revision, found) = reader.get_newest(&bytes::Bytes::copy_from_slice(key)).unwrap();
                     reads.push((key, revision, found));
                 }
             }

@@ -8,7 +8,7 @@ use protocol::{Request, Response};
 use raft::{Body, Entry, EntryKind, LogIndex, LogPosition, Message, Term};
 use replica::consensus::driver::WriteOutcome;
 use replica::serving::access::{Permissions, Requester};
-use replica::serving::requests::{Query, RequestLimits, Write, write_reply};
+use replica::serving::requests::{KEYS_MAX, Query, RequestLimits, Write, write_reply};
 use storage::payload::BatchEncoder;
 use storage::state::Outcome;
 use transport::fuzzing::{Decoded, decode, encode};
@@ -77,7 +77,7 @@ fn execute(state: &mut State, request: Request) {
             "{response:?}"
         );
     } else if let Request::Transaction(transaction) = request
-        && matches!(LIMITS.transaction_write(&transaction), Ok(None))
+        && matches!(LIMITS.transaction_write(KEYS_MAX, &transaction), Ok(None))
     {
         let anybody = Permissions::of(Requester::Unnamed);
         let _answered_or_refused = Query::Transaction(transaction).answer(&LIMITS, &state.machine.reader(), &anybody);
@@ -89,8 +89,8 @@ fn execute(state: &mut State, request: Request) {
 pub(crate) fn write_of(request: &Request) -> Option<Write> {
     match request {
         Request::Put(request) => LIMITS.put(request).ok(),
-        Request::Delete(request) => LIMITS.delete(request).ok(),
-        Request::Transaction(request) => LIMITS.transaction_write(request).ok()?,
+        Request::Delete(request) => LIMITS.delete(KEYS_MAX, request).ok(),
+        Request::Transaction(request) => LIMITS.transaction_write(KEYS_MAX, request).ok()?,
         Request::LeaseGrant(request) => LIMITS.lease_grant(request).ok(),
         Request::LeaseKeepAlive(request) => LIMITS.lease_keep_alive(*request).ok(),
         Request::LeaseRevoke(request) => LIMITS.lease_revoke(request).ok(),

@@ -198,7 +198,7 @@ mod tests {
 
     #[tokio::test]
     async fn silent_addresses_do_not_delay_the_one_that_answers() {
-        let authority = Authority::create("test".parse().unwrap()).unwrap();
+        let authority = Authority::create(&"test".parse().unwrap(), pki::Algorithm::default()).unwrap();
         let issued = authority.issue_node(NodeId(1), Validity::lasting(LEAF_VALIDITY)).unwrap();
         let credentials =
             Credentials::from_pem(authority.certificate_pem(), &issued.certificate_pem, &issued.key_pem).unwrap();

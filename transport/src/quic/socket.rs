@@ -232,7 +232,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_false_report_is_checked_with_a_ping() {
-        let authority = Authority::create("test".parse().unwrap()).unwrap();
+        let authority = Authority::create(&"test".parse().unwrap(), pki::Algorithm::default()).unwrap();
         let issued = authority.issue_node(raft::NodeId(1), Validity::lasting(LEAF_VALIDITY)).unwrap();
         let credentials =
             Credentials::from_pem(authority.certificate_pem(), &issued.certificate_pem, &issued.key_pem).unwrap();

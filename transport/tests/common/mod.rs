@@ -23,7 +23,8 @@ pub(crate) fn loopback() -> SocketAddr {
 }
 
 pub(crate) fn authority(cluster: &str) -> Authority {
-    Authority::create(ClusterId::new(cluster).expect("a good name")).expect("keys can be made")
+    Authority::create(&ClusterId::new(cluster).expect("a good name"), pki::Algorithm::default())
+        .expect("keys can be made")
 }
 
 pub(crate) fn node(authority: &Authority, id: u64) -> Credentials {

@@ -50,7 +50,7 @@ pub(super) async fn find(client: &Client, prefix: &Bytes, wanted: SearchTarget<'
             Err(Error::Invalid { .. }) if etcd_ranges.len() > 1 => {
                 etcd_ranges = vec![(key_under_name(prefix, b"1"), key_under_name(prefix, b"g"))];
             }
-            // A role may cover only `NAME/@`, which was enough for the released versions.
+            // A role may cover only `NAME/@`, because 0.3.0 accepts such a role.
             Err(Error::Permission { .. }) => {
                 let found = find_in(client, prefix, wanted, &[]).await?;
                 static WARNING: Once = Once::new();

@@ -112,7 +112,7 @@ impl AuthorityDirectory {
     /// When it cannot be written.
     pub fn begin_rotation(&mut self, algorithm: Algorithm) -> Result<(), NodeDirectoryError> {
         if self.next.is_none() {
-            let next = Authority::create_with(self.current.cluster(), algorithm);
+            let next = Authority::create(self.current.cluster(), algorithm);
             let next = next.map_err(|cause| unusable(&self.path, &cause))?;
             self.write("next", &next)?;
             self.next = Some(next);
@@ -194,7 +194,7 @@ mod tests {
     #[test]
     fn a_rotation_that_a_crash_left_half_finished_is_finished() {
         let folder = tempfile::tempdir().unwrap();
-        let current = Authority::create("main".parse().unwrap()).unwrap();
+        let current = Authority::create(&"main".parse().unwrap(), Algorithm::default()).unwrap();
         let mut directory = AuthorityDirectory { path: folder.path().to_owned(), current, next: None };
         directory.write("ca", &directory.current).unwrap();
         directory.begin_rotation(Algorithm::MlDsa65).unwrap();

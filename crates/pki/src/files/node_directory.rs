@@ -220,7 +220,7 @@ mod tests {
     use crate::Authority;
 
     fn authority(folder: &Path) -> CertificateAuthority {
-        let created = Authority::create("test".parse().unwrap()).unwrap();
+        let created = Authority::create(&"test".parse().unwrap(), crate::Algorithm::default()).unwrap();
         fs::write(folder.join("ca.crt"), created.certificate_pem()).unwrap();
         fs::write(folder.join("ca.key"), created.key_pem()).unwrap();
         CertificateAuthority::load(folder).unwrap()

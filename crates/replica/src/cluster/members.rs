@@ -143,13 +143,8 @@ impl Moves {
 }
 
 impl Members {
-    /// Starts with the membership from the disk.
-    pub fn new(own: NodeId, founding: MemberDirectory, membership: &Membership) -> Members {
-        Members::with_moves(own, founding, membership, Vec::new())
-    }
-
     /// Starts with the membership from the disk and with addresses that were set offline.
-    pub fn with_moves(own: NodeId, founding: MemberDirectory, membership: &Membership, open: Vec<Move>) -> Members {
+    pub fn new(own: NodeId, founding: MemberDirectory, membership: &Membership, open: Vec<Move>) -> Members {
         let mut moves = Moves { open, overridden: Vec::new() };
         let view = moves.apply(MemberView::new(own, membership, membership, &founding));
         Members { own, founding, view: RwLock::new(view), moves: Mutex::new(moves) }
@@ -252,7 +247,7 @@ mod tests {
         let view = MemberView::new(NodeId(6), &nobody, &nobody, &founding);
         assert_eq!((view.standing, view.members.len()), (Standing::Joining, 0));
         assert!(view.peers.admits(NodeId(1)), "whoever leads may reach it");
-        let members = Members::new(NodeId(6), founding, &nobody);
+        let members = Members::new(NodeId(6), founding, &nobody, Vec::new());
         assert!(!members.removes_this_node(&membership(&[1, 2, 5], 5)));
         assert!(members.removes_this_node(&membership(&[1, 2, 5], 6)));
         // The initial membership has no names. The node knows the members from its configuration,

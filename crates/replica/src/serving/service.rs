@@ -189,11 +189,11 @@ impl<H: ServiceHost> Service<H> {
                 self.write_within_capacity(has_ttl(&request), sender, limits.put(&request), answer, input)
             }
             Request::Delete(request) => {
-                self.write(sender, limits.delete_up_to(self.delete_keys_max, &request), answer, input)
+                self.write(sender, limits.delete(self.delete_keys_max, &request), answer, input)
             }
             Request::Transaction(request) => {
                 let keys_max = self.delete_keys_max.min(self.capacity.transaction_delete_keys_max);
-                match limits.transaction_deleting_up_to(keys_max, &request) {
+                match limits.transaction_write(keys_max, &request) {
                     Err(refusal) => answer.refuse(refusal),
                     Ok(None) => self.run_query(sender, Query::Transaction(request), answer),
                     Ok(Some(write)) => {

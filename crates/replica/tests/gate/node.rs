@@ -5,8 +5,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use protocol::proto::client as wire;
-use protocol::sharing::Source;
-use protocol::sharing::{Kind, Ledger, Plan, Reservation, Resource};
+use protocol::sharing::{Kind, Ledger, Plan, Reservation, Resource, Source};
 use protocol::{Request, Response};
 use raft::{Entry, EntryKind, LogIndex, Membership, NodeId, Term};
 use raftkv_replica::cluster::directory::{DirectoryMember, MemberDirectory};
@@ -17,8 +16,7 @@ use raftkv_replica::gate::{Caller, Gate, GateHost, Intent, Operation, Record, Ro
 use raftkv_replica::serving::access::Permissions;
 use raftkv_replica::serving::login;
 use raftkv_replica::serving::refusal::Refusal;
-use raftkv_replica::serving::requests::capacity::Capacity;
-use raftkv_replica::serving::requests::{Query, Refused, RequestLimits};
+use raftkv_replica::serving::requests::{Capacity, Query, Refused, RequestLimits};
 use raftkv_replica::serving::runtime::Runtime;
 use raftkv_replica::serving::service::{Answer, Interest, Service, ServiceHost};
 use std::mem::take;
@@ -95,7 +93,8 @@ impl Node {
     pub(super) fn crashed(leader: Leader) -> Node {
         let membership = Membership::new([1, 2, 3].map(NodeId));
         let members = (1..=3).map(|id| DirectoryMember { id, ..DirectoryMember::default() }).collect();
-        let members = Arc::new(Members::new(NodeId(1), MemberDirectory { id_max: 3, members }, &membership));
+        let members =
+            Arc::new(Members::new(NodeId(1), MemberDirectory { id_max: 3, members }, &membership, Vec::new()));
         let bootstrap = Bootstrap { cluster: "test".to_owned(), membership };
         let machine = StateMachine::open(MemoryEngine::new(), &bootstrap).unwrap();
         let script = Mutex::new(Script { leader, has_gone_back: true, ..Script::default() });

@@ -97,7 +97,7 @@ impl<'a> NativeClient<'a> {
 
 /// A native client cannot omit its certificate, so the stranger has a certificate from another CA.
 fn untrusted_credentials(fixture: &Fixture) -> Credentials {
-    let other = Authority::create(fixture.authority.cluster().clone()).unwrap();
+    let other = Authority::create(fixture.authority.cluster(), pki::Algorithm::default()).unwrap();
     let issued = other.issue_client("root", Validity::lasting(LEAF_VALIDITY)).unwrap();
     let trusted = [fixture.authority.certificate_pem(), other.certificate_pem()].concat();
     Credentials::from_pem(&trusted, &issued.certificate_pem, &issued.key_pem).unwrap()

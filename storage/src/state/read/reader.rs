@@ -424,12 +424,7 @@ impl<E: Engine> StateReader<E> {
     /// Reads a key, and returns a revision at which it has the returned value. That revision was
     /// the newest one at some time during the read. So a client that then asks for all changes
     /// after it misses nothing.
-    pub fn get_newest(&self, key: &[u8]) -> Result<(u64, Option<KeyValue>), ReadError> {
-        self.get_newest_shared(&Bytes::copy_from_slice(key))
-    }
-
-    /// Like `get_newest`, but does not copy the key.
-    pub fn get_newest_shared(&self, key: &Bytes) -> Result<(u64, Option<KeyValue>), ReadError> {
+    pub fn get_newest(&self, key: &Bytes) -> Result<(u64, Option<KeyValue>), ReadError> {
         let before = self.revision();
         if let Some(found) = self.get_shared(key, None)? {
             // The key has not changed since its mod revision. If that is older than `before`, the

@@ -72,7 +72,7 @@ pub struct RequestLimits {
 }
 
 /// The most keys that one command may read or delete: all other commands wait meanwhile.
-pub(crate) const KEYS_MAX: u32 = 100_000;
+pub const KEYS_MAX: u32 = 100_000;
 /// The most bytes that one command may return, unless a single key-value pair may be larger.
 const RETURNED_BYTES_MAX: u64 = 8 << 20;
 
@@ -269,7 +269,7 @@ pub fn check_asked(revision: Option<u64>) -> Result<(), Refused> {
 /// When the revision cannot be read, or the engine fails.
 pub fn get_reply<E: Engine>(reader: &StateReader<E>, request: &wire::GetRequest) -> Result<wire::GetReply, ReadError> {
     let (newest, found) = match request.revision {
-        None => reader.get_newest_shared(&request.key)?,
+        None => reader.get_newest(&request.key)?,
         Some(_) => {
             let found = reader.get(&request.key, request.revision)?;
             (reader.revision(), found)

@@ -28,21 +28,16 @@ pub(super) const QUERY_LIMITS: RangeLimits = RangeLimits { keys_max: 100_000, by
 impl RequestLimits {
     /// The command for a transaction. `None` if it cannot write: then it is a
     /// [`Query`](super::Query), and its session does not matter, because reading twice is harmless.
+    /// `keys_max` applies if it may delete keys.
     ///
     /// # Errors
     /// When it is invalid or over a limit.
-    pub fn transaction_write(&self, request: &wire::TransactionRequest) -> Result<Option<Write>, Refused> {
-        self.transaction_deleting_up_to(KEYS_MAX, request).map_err(Refusal::into_wire)
-    }
-
-    /// Like [`transaction_write`](RequestLimits::transaction_write), with this limit on keys if the
-    /// transaction may delete keys.
-    pub(crate) fn transaction_deleting_up_to(
+    pub fn transaction_write(
         &self,
         keys_max: u32,
         request: &wire::TransactionRequest,
     ) -> Result<Option<Write>, Refusal> {
-        let transaction = self.decode_transaction(request)?;
+        let transaction = self.transaction(request)?;
         if !transaction.is_write() {
             return Ok(None);
         }
@@ -67,11 +62,7 @@ impl RequestLimits {
     ///
     /// # Errors
     /// When it is invalid or over a limit.
-    pub fn transaction<'a>(&self, request: &'a wire::TransactionRequest) -> Result<Transaction<'a>, Refused> {
-        self.decode_transaction(request).map_err(Refusal::into_wire)
-    }
-
-    fn decode_transaction<'a>(&self, request: &'a wire::TransactionRequest) -> Result<Transaction<'a>, Refusal> {
+    pub fn transaction<'a>(&self, request: &'a wire::TransactionRequest) -> Result<Transaction<'a>, Refusal> {
         let sent =
             request.transaction.as_ref().ok_or_else(|| error(ErrorCode::Invalid, "the transaction is missing"))?;
         let mut parts_left = self.transaction_operations_max;
@@ -238,7 +229,7 @@ pub(super) fn answer<E: Engine>(
     sender: &Permissions,
     request: &wire::TransactionRequest,
 ) -> Result<Response, QueryError> {
-    let transaction = limits.transaction(request)?;
+    let transaction = limits.transaction(request).map_err(Refusal::into_wire)?;
     check_revision_min(reader.revision(), request.revision_min)?;
     super::check_complete(reader)?;
     let evaluate = || {

@@ -79,15 +79,11 @@ impl RequestLimits {
         Ok(Write { command, asked: Asked::Put { previous: request.previous } })
     }
 
-    /// The command for a delete.
+    /// The command for a delete of at most `keys_max` keys.
     ///
     /// # Errors
     /// When it is invalid or over a limit.
-    pub fn delete(&self, request: &wire::DeleteRequest) -> Result<Write, Refused> {
-        self.delete_up_to(KEYS_MAX, request)
-    }
-
-    pub(crate) fn delete_up_to(&self, keys_max: u32, request: &wire::DeleteRequest) -> Result<Write, Refused> {
+    pub fn delete(&self, keys_max: u32, request: &wire::DeleteRequest) -> Result<Write, Refused> {
         let range = range_of(request.range.as_ref(), "a delete")?;
         self.check_range(&range)?;
         // The lower limit also bounds the size of a response with previous values.

@@ -449,7 +449,6 @@ mod tests {
     use pki::{Authority, LEAF_VALIDITY, Validity};
     use protocol::sharing::Plan;
     use rustls::pki_types::ServerName;
-
     use std::future::pending;
     use tokio::io::AsyncReadExt;
     use tokio::sync::Notify;
@@ -481,7 +480,7 @@ mod tests {
         async fn open_for(connections: usize, router: Router, limits: ConnectionLimits) -> Port {
             let plan = Plan::of(1 << 30).with_limit(Resource::HttpsConnections, connections);
             let cluster = ClusterId::new("test").unwrap();
-            let authority = Authority::create(cluster.clone()).unwrap();
+            let authority = Authority::create(&cluster, pki::Algorithm::default()).unwrap();
             let validity = Validity::lasting(LEAF_VALIDITY);
             let own = authority.issue_https("127.0.0.1", validity).unwrap();
             let client = authority.issue_client("ci", validity).unwrap();

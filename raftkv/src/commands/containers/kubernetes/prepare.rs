@@ -94,7 +94,7 @@ async fn create_secrets(server: &ApiServer, name: &str, is_installed: bool) -> a
             return Ok(());
         }
         (None, None) if !is_installed => {
-            let new = Authority::create(random_cluster_id())?;
+            let new = Authority::create(&random_cluster_id(), pki::Algorithm::default())?;
             let own = IssuedCertificate { certificate_pem: new.certificate_pem().to_owned(), key_pem: new.key_pem() };
             report(name, "ca", server.create("secrets", &secret(name, "ca", &new, own)).await?);
         }

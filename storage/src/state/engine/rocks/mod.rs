@@ -7,10 +7,10 @@ mod prefetch;
 pub use database::scrub::ScrubPosition;
 pub(in crate::state) use database::{Database, KeySpan};
 
-use super::layered::{Layered, LayeredBatch, LayeredCursor, LayeredSnapshot};
+use super::layered::{Layered, LayeredBatch, LayeredSnapshot};
 use super::{Engine, EngineError, Table};
 use bytes::Bytes;
-use database::{Access, DatabaseCursor, DatabaseSnapshot, counting_misses};
+use database::{Access, DatabaseSnapshot, counting_misses};
 use parking_lot::Mutex;
 use prefetch::Prefetcher;
 use std::fmt;
@@ -88,12 +88,8 @@ impl RocksStatistics {
     }
 }
 
-/// Writes that become visible together.
-pub type RocksBatch<'a> = LayeredBatch;
 /// A consistent view of all tables.
 pub type RocksSnapshot<'a> = LayeredSnapshot<DatabaseSnapshot<'a>>;
-/// A position in one table.
-pub type RocksCursor<'a> = LayeredCursor<'a, LayeredCursor<'a, DatabaseCursor<'a>>>;
 
 /// Implements [`Engine`] with RocksDB. Dropping it flushes.
 pub struct RocksEngine {

@@ -371,7 +371,7 @@ impl Node {
         self.incarnations.insert(self.generation, incarnations.own());
         let key = Arc::new(open_key(data.clone(), found.under_repair, numbers).map_err(unusable)?);
         let refusal = RefusalNote::open(data).map_err(unusable)?;
-        let members = Members::new(self.id, provisioned.directory.clone(), &restored.membership);
+        let members = Members::new(self.id, provisioned.directory.clone(), &restored.membership, Vec::new());
         let links = members.view().peers.clone();
         let service = SimServiceHost::open(now, members, &machine, key.clone(), has_gone_back, settings);
         self.clock = Clock::new(now, self.drift);

@@ -37,6 +37,10 @@ fn reply(outcome: Outcome, asked: Asked) -> Response {
     write_reply(WriteOutcome { index: raft::LogIndex(9), revision: 40, outcome, work: 0 }, asked)
 }
 
+fn transaction_write(request: &wire::TransactionRequest) -> Result<Option<Write>, Refused> {
+    LIMITS.transaction_write(KEYS_MAX, request).map_err(crate::serving::refusal::Refusal::into_wire)
+}
+
 fn refusal(outcome: Outcome, asked: Asked) -> wire::Error {
     let Response::Error(error) = reply(outcome, asked) else { panic!("it is an error") };
     error
@@ -115,7 +119,7 @@ fn what_makes_no_sense_is_refused_before_the_log_and_said() {
         (session(0, 1, 1), "start at 1"),
         (session(1, 0, 0), "start at 1"),
         (session(1, 4, 5), "its own response"),
-        (LIMITS.delete(&wire::DeleteRequest::default()), "needs a range"),
+        (LIMITS.delete(KEYS_MAX, &wire::DeleteRequest::default()), "needs a range"),
         (LIMITS.lease_keep_alive(wire::LeaseKeepAliveRequest { id: 0 }), "start at 1"),
         (LIMITS.lease_revoke(&wire::LeaseRevokeRequest { id: 0, session: None }), "start at 1"),
         (LIMITS.session_close(wire::SessionCloseRequest { session: 0 }), "start at 1"),
@@ -136,8 +140,12 @@ fn what_is_too_long_is_refused_with_the_limit() {
     assert_eq!((long_value.code(), long_value.limit), (ErrorCode::TooLarge, 16));
     // The end of a range that is one key of full length.
     let range = |end: usize| Some(wire::KeyRange { start: vec![b'k'; 8].into(), end: Some(vec![b'k'; end].into()) });
-    assert!(LIMITS.delete(&wire::DeleteRequest { range: range(9), ..wire::DeleteRequest::default() }).is_ok());
-    assert!(LIMITS.delete(&wire::DeleteRequest { range: range(10), ..wire::DeleteRequest::default() }).is_err());
+    assert!(
+        LIMITS.delete(KEYS_MAX, &wire::DeleteRequest { range: range(9), ..wire::DeleteRequest::default() }).is_ok()
+    );
+    assert!(
+        LIMITS.delete(KEYS_MAX, &wire::DeleteRequest { range: range(10), ..wire::DeleteRequest::default() }).is_err()
+    );
 }
 
 #[test]
@@ -309,7 +317,7 @@ fn a_transaction_that_can_write_is_one_command() {
     let transaction = Transaction { success, ..Transaction::default() };
     let expected = Command::Transaction { transaction, limits: LIMITS.write_limits(KEYS_MAX) };
     let session = SessionCall { session: 7, sequence: 3, oldest: 2 };
-    let write = LIMITS.transaction_write(&request).unwrap().unwrap();
+    let write = transaction_write(&request).unwrap().unwrap();
     assert_eq!(write.command, EncodedCommand::of(&expected, Some(session)));
 }
 
@@ -318,9 +326,9 @@ fn a_transaction_that_only_reads_never_enters_the_log() {
     let range = Some(wire::KeyRange { start: "a".into(), end: None });
     let scan = wire::ScanRequest { range, ..wire::ScanRequest::default() };
     let read = wire::Operation { kind: Some(wire::operation::Kind::Range(scan)) };
-    assert!(LIMITS.transaction_write(&request(vec![read.clone()])).unwrap().is_none());
+    assert!(transaction_write(&request(vec![read.clone()])).unwrap().is_none());
     let deep = inner(wire::Transaction { failure: vec![put_operation("a")], ..wire::Transaction::default() });
-    assert!(LIMITS.transaction_write(&request(vec![read, deep])).unwrap().is_some(), "one way writes");
+    assert!(transaction_write(&request(vec![read, deep])).unwrap().is_some(), "one way writes");
 }
 
 #[test]
@@ -350,12 +358,12 @@ fn transactions_against_the_rules_are_refused_before_the_log() {
         (wire::TransactionRequest::default(), "is missing"),
     ];
     for (request, part) in cases {
-        let (code, message) = code(LIMITS.transaction_write(&request));
+        let (code, message) = code(transaction_write(&request));
         assert_eq!(code, ErrorCode::Invalid, "{message}");
         assert!(message.contains(part), "{part} is not in: {message}");
     }
     let unknown = request(vec![wire::Operation { kind: None }]);
-    assert_eq!(code(LIMITS.transaction_write(&unknown)).0, ErrorCode::Unsupported);
+    assert_eq!(code(transaction_write(&unknown)).0, ErrorCode::Unsupported);
 }
 
 #[test]
@@ -369,8 +377,8 @@ fn operations_are_counted_all_together() {
         let compares = vec![compare; count];
         request(vec![inner(wire::Transaction { compares, success: vec![put_operation("a")], failure: Vec::new() })])
     };
-    assert!(LIMITS.transaction_write(&within(4)).is_ok(), "one transaction, four compares, one put");
-    let refused = LIMITS.transaction_write(&within(5)).unwrap_err();
+    assert!(transaction_write(&within(4)).is_ok(), "one transaction, four compares, one put");
+    let refused = transaction_write(&within(5)).unwrap_err();
     assert_eq!((refused.code(), refused.keys_limit), (ErrorCode::TooLarge, Some(6)));
 }
 
@@ -379,7 +387,7 @@ fn operations_are_counted_all_together() {
 #[test]
 fn a_range_of_one_key_counts_as_one_value() {
     let range = Some(wire::KeyRange { start: "k".into(), end: Some("k\0".into()) });
-    let write = LIMITS.delete(&wire::DeleteRequest { range, previous: true, session: None }).unwrap();
+    let write = LIMITS.delete(KEYS_MAX, &wire::DeleteRequest { range, previous: true, session: None }).unwrap();
     let range = KeyRange { start: b"k", end: Some(b"k\0") };
     let expected = Command::DeleteRange { range, limits: LIMITS.write_limits(KEYS_MAX), previous: true };
     assert_eq!(write.command, EncodedCommand::of(&expected, None));
