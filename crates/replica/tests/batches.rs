@@ -6,16 +6,15 @@ use raftkv_replica::consensus::driver::DriverSizes;
 use std::time::Duration;
 
 fn cluster(sizes: DriverSizes) -> (World, usize) {
-    let mut world = World::new();
+    let mut world = World::with_sizes(sizes);
     let leader = world.elect();
     world.pass(Duration::from_secs(1));
-    world.adjust(leader, |driver| driver.with_sizes(sizes));
     (world, leader)
 }
 
 #[test]
 fn the_writes_of_one_turn_share_an_entry_and_wait_for_no_earlier_commit() {
-    let (mut world, leader) = cluster(DriverSizes::of_server());
+    let (mut world, leader) = cluster(DriverSizes::default());
     let first = world.nodes[leader].driver.status().log_last.0;
     for entries in 1..=3 {
         let _outcomes = [world.write(leader, "a"), world.write(leader, "b")];

@@ -14,10 +14,9 @@ use storage::state::{Bootstrap, MemoryEngine, Outcome, StateMachine};
 type Response = Receiver<Result<WriteOutcome, WriteRefusal>>;
 
 fn cluster(sizes: DriverSizes) -> (World, usize) {
-    let mut world = World::running();
+    let mut world = World::with_sizes(sizes);
     let leader = world.elect();
     world.pass(Duration::from_secs(1));
-    world.adjust(leader, |driver| driver.with_sizes(sizes));
     (world, leader)
 }
 

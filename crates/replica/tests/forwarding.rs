@@ -225,9 +225,9 @@ fn a_leader_that_is_about_to_stop_declines() {
 
 #[test]
 fn callers_take_turns_at_a_link_with_a_backlog_and_a_flood_is_rejected() {
-    let (mut world, _, follower) = cluster();
     let sizes = DriverSizes { entry_bytes_max: 100_000, queue_bytes_max: 2_000_000, ..DriverSizes::default() };
-    world.adjust(follower, |driver| driver.with_sizes(sizes));
+    let mut world = World::with_sizes(sizes);
+    let follower = (world.elect() + 1) % 3;
     let mut send = |name: &str, bytes: usize| {
         let source = Some(Source::new(Some(name.into()), None));
         let outcome =

@@ -2,13 +2,12 @@
 
 use crate::world::World;
 use raft::{Instant, Role};
-use raftkv_replica::consensus::driver::{DriverSizes, ReadRefusal};
+use raftkv_replica::consensus::driver::ReadRefusal;
 use std::time::Duration;
 
 /// Returns a cluster with promises, its leader, and the two followers.
 fn cluster() -> (World, usize, [usize; 2]) {
     let mut world = World::running();
-    (0..3).for_each(|node| world.adjust(node, |driver| driver.with_sizes(DriverSizes::of_server())));
     let leader = world.elect();
     world.pass(Duration::from_millis(500));
     world.take_replica_messages(leader);

@@ -11,9 +11,9 @@ use raft::{
 };
 use raftkv_replica::cluster::directory::{DirectoryMember, MemberDirectory};
 use raftkv_replica::consensus::driver::{
-    ApplyEntries, ApplyJob, ChangeRefusal, ChangeReport, ChangeRequest, Driver, DriverConfig, EarlyRenewals,
-    EntryWaiters, FileSettings, Host, Input, Measurements, MemberEdit, PersistJob, ReadRefusal, ReadWaiter,
-    RestoredDisk, SpaceLimits, StateFacts, TransferRefusal, WriteOutcome, WriteRefusal, WriteRequest,
+    ApplyEntries, ApplyJob, ChangeRefusal, ChangeReport, ChangeRequest, Driver, DriverConfig, DriverSizes,
+    EarlyRenewals, EntryWaiters, FileSettings, Host, Input, Measurements, MemberEdit, PersistJob, ReadRefusal,
+    ReadWaiter, RestoredDisk, SpaceLimits, StateFacts, TransferRefusal, WriteOutcome, WriteRefusal, WriteRequest,
 };
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -175,7 +175,7 @@ fn founding(founders: u64) -> MemberDirectory {
 }
 
 fn test_node(id: u64, founders: u64, lease_reads: bool, space: SpaceLimits) -> TestNode {
-    start_node(id, founders, lease_reads, space, Instant::ORIGIN, Vec::new(), STATE_FORMAT)
+    start_node(id, founders, lease_reads, |config| config.space = space, Instant::ORIGIN, Vec::new(), STATE_FORMAT)
 }
 
 /// Starts a node with this log and an empty state. Its term is that of the last log entry.
@@ -183,7 +183,7 @@ fn start_node(
     id: u64,
     founders: u64,
     lease_reads: bool,
-    space: SpaceLimits,
+    configure: impl FnOnce(&mut DriverConfig),
     now: Instant,
     on_disk: Vec<Entry>,
     format_max: u32,
@@ -202,14 +202,16 @@ fn start_node(
         restored.log_last = entry.index;
     }
     let node = Node::new(core, restored, now, id);
-    let config = DriverConfig {
+    let mut config = DriverConfig {
         log_retained_bytes: u64::MAX,
         election_timeout: core.election_timeout,
         format_max,
         founding: if is_founder { founding(founders) } else { MemberDirectory::default() },
-        space,
+        space: SpaceLimits::default(),
         first_timestamp: first_timestamp(id as usize - 1),
+        sizes: DriverSizes::default(),
     };
+    configure(&mut config);
     let disk = RestoredDisk { applied: LogIndex::ZERO, log_bytes: 0, facts: NEW_STATE };
     let driver = Driver::new(node, host.clone(), config, disk, now);
     TestNode {
@@ -275,8 +277,9 @@ impl World {
     /// Creates one initial member for each of these newest formats. They have announced nothing yet.
     pub(crate) fn supporting(formats: &[u32]) -> World {
         let (founders, space) = (formats.len() as u64, SpaceLimits::default());
-        let start =
-            |(id, format): (u64, &u32)| start_node(id, founders, false, space, Instant::ORIGIN, Vec::new(), *format);
+        let start = |(id, format): (u64, &u32)| {
+            start_node(id, founders, false, |config| config.space = space, Instant::ORIGIN, Vec::new(), *format)
+        };
         World { nodes: (1..).zip(formats).map(start).collect(), ..World::new() }
     }
 
@@ -287,10 +290,19 @@ impl World {
 
     /// Like [`running`](World::running), with these values in the members' files.
     pub(crate) fn with_settings(values: SettingValues) -> World {
+        World::configured(values, DriverSizes::default())
+    }
+
+    /// Like [`running`](World::running), for drivers with these sizes.
+    pub(crate) fn with_sizes(sizes: DriverSizes) -> World {
+        World::configured(SettingValues::default(), sizes)
+    }
+
+    fn configured(values: SettingValues, sizes: DriverSizes) -> World {
         let (now, file) = (Instant::ORIGIN, FileSettings { values, ..FileSettings::default() });
         let start = |id| {
             let lease_reads = values.of(Setting::LeaseReads) != 0;
-            let node = start_node(id, 3, lease_reads, SpaceLimits::default(), now, Vec::new(), STATE_FORMAT);
+            let node = start_node(id, 3, lease_reads, |config| config.sizes = sizes, now, Vec::new(), STATE_FORMAT);
             TestNode { driver: node.driver.with_settings(now, file, Arc::default()), ..node }
         };
         let mut world = World { nodes: (1..=3).map(start).collect(), ..World::new() };
@@ -333,7 +345,7 @@ impl World {
         let founders = self.nodes.len() as u64;
         let nodes = (1..).zip(&self.nodes).map(|(id, node)| {
             assert_eq!(node.applied.last().map(|entry| entry.index), Some(node.driver.status().log_last));
-            start_node(id, founders, false, SpaceLimits::default(), self.now, node.applied.clone(), STATE_FORMAT)
+            start_node(id, founders, false, |_| (), self.now, node.applied.clone(), STATE_FORMAT)
         });
         self.nodes = nodes.collect();
     }

@@ -81,10 +81,11 @@ fn commands_of_unknown_cost_let_others_pass() {
     assert!((1..=3).contains(&before), "{deletes:?}, and the put of another client at {put}");
     assert!(deletes.is_sorted(), "{deletes:?}");
 
+    // A new leader has not learned that these deletes are cheap.
+    let mut world = World::new();
+    assert_eq!(world.elect(), leader);
     world.cut_off.insert(follower);
     world.cut_off.insert((leader + 2) % 3);
-    // A new scheduler has forgotten that these deletes were cheap.
-    world.adjust(leader, |driver| driver.with_sizes(DriverSizes::default()));
     let deletes = delete_many(&mut world);
     world.settle();
     assert!(deletes.iter().all(|delete| delete.try_recv().is_err()), "nobody can know yet");
@@ -290,6 +291,7 @@ fn an_empty_log_that_is_large_on_disk_is_left_alone() {
         founding,
         space: SpaceLimits::default(),
         first_timestamp: 1,
+        sizes: DriverSizes::default(),
     };
     let facts = StateFacts {
         format: STATE_FORMAT,

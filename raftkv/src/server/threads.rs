@@ -111,12 +111,12 @@ pub(super) fn start(
     let on_disk = RestoredDisk { applied: restored.applied, log_bytes: log.bytes(), facts: state.facts() };
     let cache_bytes_max = config.raft().cache_bytes_max.min(server.memory.log_cache);
     let node = Node::new(raft::Config { cache_bytes_max, ..config.raft() }, restored, clock.now(), rand::random());
-    let driver = Driver::new(node, host, driver_config(config, handles.first_timestamp), on_disk, clock.now())
-        .with_sizes(DriverSizes {
-            window_bytes_max: server.memory.window as u64,
-            queue_bytes_max: server.memory.write_queue as u64,
-            ..DriverSizes::of_server()
-        })
+    let sizes = DriverSizes {
+        window_bytes_max: server.memory.window as u64,
+        queue_bytes_max: server.memory.write_queue as u64,
+        ..DriverSizes::default()
+    };
+    let driver = Driver::new(node, host, driver_config(config, handles.first_timestamp, sizes), on_disk, clock.now())
         .with_settings(clock.now(), server.settings.file, Arc::new(shared.with_settings(Clone::clone)));
 
     let failures = &server.failures;
@@ -192,7 +192,7 @@ fn start_checks(
     ])
 }
 
-fn driver_config(config: &Configuration, first_timestamp: u64) -> DriverConfig {
+fn driver_config(config: &Configuration, first_timestamp: u64, sizes: DriverSizes) -> DriverConfig {
     DriverConfig {
         log_retained_bytes: config.storage.log_retained_mib << 20,
         election_timeout: config.raft().election_timeout,
@@ -200,5 +200,6 @@ fn driver_config(config: &Configuration, first_timestamp: u64) -> DriverConfig {
         founding: MemberDirectory::founding(config),
         space: config.cluster.space_limits(),
         first_timestamp,
+        sizes,
     }
 }

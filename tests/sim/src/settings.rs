@@ -191,11 +191,7 @@ impl Settings {
                 stall_time: Duration::from_micros(*random.pick(&[20, 500, 100_000])),
                 senders_max: *random.pick(&[1, 4096, 4096, 4096]),
                 declined_max: *random.pick(&[1, 4096]),
-                ..if random.chance(500) {
-                    DriverSizes::of_server()
-                } else {
-                    DriverSizes { spare_cache_bytes: 300, ..DriverSizes::of_server() }
-                }
+                spare_cache_bytes: if random.chance(500) { 1 << 20 } else { 300 },
             },
             watch_sizes: WatchSizes {
                 ring_bytes: *random.pick(&[0, 500, 5_000, 16 << 20]),

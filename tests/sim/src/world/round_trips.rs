@@ -12,8 +12,7 @@ use crate::settings::Settings;
 use crate::workload::LIMITS;
 use parking_lot::Mutex;
 use protocol::proto::client as wire;
-use protocol::sharing::Reservation;
-use protocol::sharing::Source;
+use protocol::sharing::{Reservation, Source};
 use protocol::{Request, Response};
 use raft::{NodeId, Role};
 use replica::consensus::driver::{DriverSizes, SpaceLimits};
@@ -74,7 +73,7 @@ pub(super) fn quiet(founders: usize) -> World {
         wall_clock_error_ms: 0,
         gets_per_shortage: None,
         limits: LIMITS,
-        driver_sizes: DriverSizes::of_server(),
+        driver_sizes: DriverSizes::default(),
         flush_time: (SYNC, SYNC),
         network: NetworkSettings {
             loss: 0,

@@ -143,7 +143,7 @@ impl<H: Host> Driver<H> {
         let space = Space::new(config.space);
         let outgoing = Outgoing::new(config.first_timestamp);
         let log_space = LogSpace::new(log_bytes, &config);
-        let sizes = DriverSizes::default();
+        let sizes = config.sizes;
         let mut driver = Driver {
             node,
             host,
@@ -184,18 +184,9 @@ impl<H: Host> Driver<H> {
             membership_open: false,
             loss_noticed_at: None,
         };
+        driver.node.use_shortcuts(true);
         driver.publish_membership(true);
         driver
-    }
-
-    /// Replaces the default sizes.
-    #[must_use]
-    pub fn with_sizes(self, sizes: DriverSizes) -> Driver<H> {
-        Driver {
-            sizes,
-            scheduler: Scheduler::new(sizes.window_bytes_min, sizes.window_bytes_max, sizes.queue_bytes_max),
-            ..self
-        }
     }
 
     /// When [`Driver::flush`] must be called even if nothing arrives.
@@ -290,7 +281,6 @@ impl<H: Host> Driver<H> {
     /// Starts the collected writes and reads, and everything that is due.
     pub fn flush(&mut self, now: Instant) {
         self.clock.advance(now);
-        self.node.use_shortcuts(self.sizes.takes_shortcuts);
         self.follow_wall_clock(now);
         self.forward_collected(now);
         self.admit_queued(now);

@@ -390,12 +390,15 @@ impl Node {
             space: settings.space,
             // This value differs in each generation.
             first_timestamp: seed.rotate_left(32),
+            sizes: settings.driver_sizes,
         };
         let log_reader = log.reader();
         self.process = Some(Process {
-            driver: Driver::new(core, host.clone(), driver_config, on_disk, local)
-                .with_sizes(settings.driver_sizes)
-                .with_settings(local, settings.in_file(), machine.settings().clone()),
+            driver: Driver::new(core, host.clone(), driver_config, on_disk, local).with_settings(
+                local,
+                settings.in_file(),
+                machine.settings().clone(),
+            ),
             host,
             inbox: VecDeque::new(),
             turn: None,

@@ -20,6 +20,8 @@ pub struct DriverConfig {
     pub space: SpaceLimits,
     /// A random value for each run of the process: see `driver/timestamp_echoes.rs`.
     pub first_timestamp: u64,
+    /// The amounts that the driver handles at a time.
+    pub sizes: DriverSizes,
 }
 
 /// The amounts that the driver handles at a time.
@@ -31,8 +33,6 @@ pub struct DriverSizes {
     pub apply_entries_max: u64,
     /// The age of a follower's unapplied entries from which the leader slows down.
     pub backlog_tolerated: Duration,
-    /// Whether the core takes the shortcuts of `writes/promises.rs`.
-    pub takes_shortcuts: bool,
     /// How much the core's cache keeps of the entries that no node is known to need.
     pub spare_cache_bytes: usize,
     /// The most leases, and the most sessions, that one command expires.
@@ -55,23 +55,13 @@ pub struct DriverSizes {
     pub declined_max: usize,
 }
 
-impl DriverSizes {
-    /// Returns the sizes of a server. The default sizes suit the hosts of `compat`, which
-    /// cannot send promises. With them, only the core's limit evicts entries.
-    #[must_use]
-    pub fn of_server() -> DriverSizes {
-        DriverSizes { takes_shortcuts: true, spare_cache_bytes: 1 << 20, ..DriverSizes::default() }
-    }
-}
-
 impl Default for DriverSizes {
     fn default() -> DriverSizes {
         DriverSizes {
             entry_bytes_max: 1 << 20,
             apply_entries_max: 4096,
             backlog_tolerated: Duration::from_millis(200),
-            takes_shortcuts: false,
-            spare_cache_bytes: usize::MAX,
+            spare_cache_bytes: 1 << 20,
             expired_max: 1_000,
             expired_keys_max: 10_000,
             window_bytes_min: 32 << 10,
