@@ -138,6 +138,7 @@ impl Client {
                     Err(Error::Unavailable {
                         endpoint: address.to_string(),
                         cause: "the node does not know of a leader".to_owned(),
+                        reason: None,
                     })
                 }
             };

@@ -61,8 +61,6 @@ struct Shared {
 
 /// Longer than any caller waits.
 const CENTURY: Duration = Duration::from_secs(100 * 365 * 86_400);
-/// Released nodes send this message with the code `UNAVAILABLE`, even for a compaction that is in their log.
-const GIVEN_UP: &str = "the node gave up on the request; try another node";
 
 /// The time limit of a request.
 #[derive(Debug, Clone, Copy)]
@@ -668,7 +666,10 @@ async fn call(
         }
     }
     match connected.connection.call(request, None, given_up).await {
-        Ok(Response::Error(error)) if matches!(request, Request::Compact(_)) && error.message == GIVEN_UP => {
+        // A node abandons a compaction like a read, although it may be in the log.
+        Ok(Response::Error(error))
+            if matches!(request, Request::Compact(_)) && error.received_reason() == wire::ErrorReason::Abandoned =>
+        {
             Err(Failure::Node(wire::Error { code: wire::ErrorCode::OutcomeUnknown.into(), ..error }))
         }
         Ok(Response::Error(error)) => Err(Failure::Node(error)),
@@ -748,9 +749,7 @@ pub(crate) fn read_purpose(level: Level) -> Purpose {
 
 /// Returns the error for a response of the wrong type.
 pub(crate) fn unexpected_response(purpose: Purpose, address: &Address) -> Error {
-    match judge(purpose, address, Failure::Nonsense) {
-        policy::Verdict::Fail(error) | policy::Verdict::Retry { error, .. } => error,
-    }
+    judge(purpose, address, Failure::Nonsense).into_error()
 }
 
 #[cfg(test)]

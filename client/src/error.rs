@@ -1,9 +1,7 @@
 //! The client's errors, and what each error says about whether a write was applied.
 
 use crate::admin::member::MemberChange;
-use protocol::ErrorReason;
 use protocol::kv::KeyValue;
-use protocol::proto::client::ErrorCode;
 use protocol::session::OpenRefusal;
 use std::fmt;
 use std::time::Duration;
@@ -29,6 +27,24 @@ impl fmt::Display for Part {
     }
 }
 
+/// A cause that callers may handle differently from the other causes of the same [`Error`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Reason {
+    /// The node did not respond in time.
+    NoResponse,
+    /// The network has reported that the node cannot be reached, or none of an invitation's addresses works.
+    Unreachable,
+    /// The request would exceed the quota of a prefix or a user.
+    QuotaExceeded,
+    /// The transaction writes a key twice.
+    DuplicateKey,
+    /// A certificate has expired or is not valid yet.
+    OutsideValidity,
+    /// The client's certificate was revoked, or its user was deleted.
+    Revoked,
+}
+
 /// Why a request failed. Each error names the endpoint that was tried last and the cause;
 /// [`Error::next_step`] says what to do.
 ///
@@ -38,24 +54,31 @@ impl fmt::Display for Part {
 pub enum Error {
     /// No node accepted the request before the deadline: no node responds, there is no leader, or
     /// the nodes are overloaded.
-    #[error("unavailable: {cause}")]
+    #[error("{}{cause}", if reason.is_some() { "" } else { "unavailable: " })]
+    #[non_exhaustive]
     Unavailable {
         /// The endpoint that was tried last.
         endpoint: String,
         /// The cause.
         cause: String,
+        /// The kind of the cause, if the client can tell it.
+        reason: Option<Reason>,
     },
     /// The write was sent, but no response arrived. It may have been applied, may be applied later,
     /// or may never be applied.
     #[error("the outcome of the write is unknown: {cause}")]
+    #[non_exhaustive]
     OutcomeUnknown {
         /// The endpoint to which it was sent.
         endpoint: String,
         /// The cause.
         cause: String,
+        /// The kind of the cause, if the client can tell it.
+        reason: Option<Reason>,
     },
     /// A read got no response before the deadline.
     #[error("no response within {}: {cause}", Human(*after))]
+    #[non_exhaustive]
     TimedOut {
         /// The endpoint that was tried last.
         endpoint: String,
@@ -66,22 +89,29 @@ pub enum Error {
     },
     /// The connection failed because of the client's or the node's certificate.
     #[error("{cause}")]
+    #[non_exhaustive]
     Tls {
         /// The endpoint that was tried.
         endpoint: String,
         /// The cause.
         cause: String,
+        /// The kind of the cause, if the client can tell it.
+        reason: Option<Reason>,
     },
     /// The client is authenticated, but is not authorized to make the request.
     #[error("permission denied: {cause}")]
+    #[non_exhaustive]
     Permission {
         /// The node that responded.
         endpoint: String,
         /// The cause.
         cause: String,
+        /// The kind of the cause, if the client can tell it.
+        reason: Option<Reason>,
     },
     /// The request exceeds a size limit of the node.
     #[error("{}", too_large(*part, *bytes, *limit))]
+    #[non_exhaustive]
     TooLarge {
         /// The node that rejected the request.
         endpoint: String,
@@ -95,6 +125,7 @@ pub enum Error {
     /// A delete or a transaction would delete, examine or return more than the limit allows.
     /// Nothing was changed.
     #[error("{cause}")]
+    #[non_exhaustive]
     RangeTooLarge {
         /// The node that responded.
         endpoint: String,
@@ -108,6 +139,7 @@ pub enum Error {
     },
     /// The write's condition did not hold; nothing was written.
     #[error("{}", protocol::kv::condition_failed(existing.as_deref()))]
+    #[non_exhaustive]
     PreconditionFailed {
         /// The node that responded.
         endpoint: String,
@@ -118,6 +150,7 @@ pub enum Error {
     /// The membership change was rejected, because the cluster could not make progress afterwards.
     /// Nothing was changed.
     #[error("the change is refused as unsafe: {cause}")]
+    #[non_exhaustive]
     Unsafe {
         /// The node that responded.
         endpoint: String,
@@ -128,6 +161,7 @@ pub enum Error {
     },
     /// The requested revision has been compacted. Nothing was changed.
     #[error("{cause}")]
+    #[non_exhaustive]
     CompactedRevision {
         /// The node that responded.
         endpoint: String,
@@ -138,6 +172,7 @@ pub enum Error {
     },
     /// The requested revision does not exist yet.
     #[error("{cause}")]
+    #[non_exhaustive]
     FutureRevision {
         /// The node that responded.
         endpoint: String,
@@ -146,15 +181,19 @@ pub enum Error {
     },
     /// The request is not valid.
     #[error("{}{cause}", if endpoint.is_empty() { "" } else { "the node rejected the request: " })]
+    #[non_exhaustive]
     Invalid {
         /// The node that rejected the request. Empty if the client rejected it without contacting a
         /// node.
         endpoint: String,
         /// The cause.
         cause: String,
+        /// The kind of the cause, if the client can tell it.
+        reason: Option<Reason>,
     },
     /// The node runs a version that does not support this request.
     #[error("the node does not support this request: {cause}")]
+    #[non_exhaustive]
     Unsupported {
         /// The node that responded.
         endpoint: String,
@@ -162,7 +201,8 @@ pub enum Error {
         cause: String,
     },
     /// The lease has expired, was revoked or never existed. Nothing was changed.
-    #[error("there is no such lease: {cause}")]
+    #[error("{cause}")]
+    #[non_exhaustive]
     LeaseUnknown {
         /// The node that responded.
         endpoint: String,
@@ -170,7 +210,8 @@ pub enum Error {
         cause: String,
     },
     /// The requested lease ID is already in use. Nothing was changed.
-    #[error("the lease already exists: {cause}")]
+    #[error("{cause}")]
+    #[non_exhaustive]
     LeaseExists {
         /// The node that responded.
         endpoint: String,
@@ -180,6 +221,7 @@ pub enum Error {
     /// A put asked to keep the value or the lease of a key that does not exist. Nothing was
     /// changed.
     #[error("there is no such key, so there is no value or lease to keep: {cause}")]
+    #[non_exhaustive]
     KeyUnknown {
         /// The node that responded.
         endpoint: String,
@@ -188,6 +230,7 @@ pub enum Error {
     },
     /// The store has reached its quota. Nothing was changed. Deletes are still accepted.
     #[error("the store is full: {cause}")]
+    #[non_exhaustive]
     NoSpace {
         /// The node that responded.
         endpoint: String,
@@ -196,16 +239,20 @@ pub enum Error {
     },
     /// The limit on leases, keys per lease, sessions or cached responses has been reached. Nothing
     /// was changed.
-    #[error("a limit has been reached: {cause}")]
+    #[error("{}{cause}", if reason.is_some() { "" } else { "a limit has been reached: " })]
+    #[non_exhaustive]
     TooMany {
         /// The node that responded.
         endpoint: String,
         /// The cause.
         cause: String,
+        /// The kind of the cause, if the client can tell it.
+        reason: Option<Reason>,
     },
     /// The cluster did not recognize the write's session, even after new sessions were opened. The
     /// write was not applied.
-    #[error("there is no such session: {cause}")]
+    #[error("{cause}")]
+    #[non_exhaustive]
     SessionUnknown {
         /// The node that responded.
         endpoint: String,
@@ -216,6 +263,7 @@ pub enum Error {
     /// sequence number only when it no longer needs the response, so something else must be using
     /// its session.
     #[error("the write was already executed, and its response is no longer cached: {cause}")]
+    #[non_exhaustive]
     AnswerForgotten {
         /// The node that responded.
         endpoint: String,
@@ -224,6 +272,7 @@ pub enum Error {
     },
     /// Something failed inside the node, or between it and this client.
     #[error("internal error: {cause}")]
+    #[non_exhaustive]
     Internal {
         /// The node that failed, or could not be reached.
         endpoint: String,
@@ -232,6 +281,7 @@ pub enum Error {
     },
     /// The node found that stored data is corrupt.
     #[error("corrupt data: {cause}")]
+    #[non_exhaustive]
     Corrupt {
         /// The node with the corrupt data.
         endpoint: String,
@@ -339,16 +389,31 @@ impl Error {
             }
         }
     }
+
+    /// Returns the kind of the cause, if the client can tell it.
+    #[must_use]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other variants have no reason")]
+    pub fn reason(&self) -> Option<Reason> {
+        match self {
+            Error::Unavailable { reason, .. }
+            | Error::OutcomeUnknown { reason, .. }
+            | Error::Tls { reason, .. }
+            | Error::Permission { reason, .. }
+            | Error::Invalid { reason, .. }
+            | Error::TooMany { reason, .. } => *reason,
+            _ => None,
+        }
+    }
+
+    /// Returns the message for use inside another message, which already says that something has failed.
+    pub(crate) fn detail(&self) -> String {
+        if let Error::Unavailable { cause, .. } = self { cause.clone() } else { self.to_string() }
+    }
 }
 
-impl Error {
-    /// Returns the reason why a node rejected the request as invalid, if it is a well-known one.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn reason(&self) -> Option<ErrorReason> {
-        let Error::Invalid { cause, .. } = self else { return None };
-        ErrorReason::decode(ErrorCode::Invalid, cause)
-    }
+/// Returns the cause that goes with [`Reason::NoResponse`].
+pub(crate) fn no_response(after: Duration) -> String {
+    format!("no response within {}", Human(after))
 }
 
 impl From<&Error> for OpenRefusal {
@@ -392,9 +457,10 @@ mod tests {
     #[test]
     fn only_an_unknown_outcome_leaves_a_doubt() {
         let endpoint = || "n1:1".to_owned();
-        let unknown = Error::OutcomeUnknown { endpoint: endpoint(), cause: "the connection broke".into() };
+        let unknown =
+            Error::OutcomeUnknown { endpoint: endpoint(), cause: "the connection broke".into(), reason: None };
         assert!(!unknown.is_certainly_not_applied());
-        let refused = Error::Unavailable { endpoint: endpoint(), cause: "no leader".into() };
+        let refused = Error::Unavailable { endpoint: endpoint(), cause: "no leader".into(), reason: None };
         assert!(refused.is_certainly_not_applied());
         assert_eq!(refused.endpoint(), "n1:1");
         let forgotten = Error::AnswerForgotten { endpoint: endpoint(), cause: "number 7".into() };

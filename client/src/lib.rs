@@ -88,7 +88,6 @@ mod builder;
 mod client;
 mod coordination;
 mod error;
-mod error_cause;
 #[doc(hidden)]
 pub mod hang_up;
 #[doc(hidden)]
@@ -104,9 +103,7 @@ pub use client::Client;
 pub use coordination::election::{Elected, Election, ElectionError, Leadership, Observer};
 pub use coordination::lease::{GrantedLease, Lease, LeaseInfo, LeaseList, LeaseLoss, NewLease, RevokedLease};
 pub use coordination::lock::{LOCK_TTL_DEFAULT, Lock, LockError, LockGuard};
-pub use error::{Error, Part};
-#[doc(hidden)]
-pub use error_cause::ConnectionCause;
+pub use error::{Error, Part, Reason};
 pub use kv::outcome::{DeleteOutcome, Found, PutOutcome};
 pub use kv::scan::{ScanStream, ScanSummary};
 pub use kv::watch::{WatchBatch, WatchStream};

@@ -122,7 +122,8 @@ async fn what_is_over_the_limit_is_not_sent() {
     let (address, script) = cluster.start(Script { value_bytes_max: 8, ..Script::default() });
     let client = cluster.client(&[&address], DEADLINE);
     let error = client.put(("k", "123456789")).await.unwrap_err();
-    assert_eq!(error, Error::TooLarge { endpoint: address, part: Part::Value, bytes: Some(9), limit: 8 });
+    assert!(matches!(error, Error::TooLarge { part: Part::Value, bytes: Some(9), limit: 8, .. }), "{error:?}");
+    assert_eq!(error.endpoint(), address);
     client.put(Put::new("k", "12345678")).await.unwrap();
     assert_eq!(script.requests(), 1);
 }

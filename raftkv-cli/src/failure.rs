@@ -1,7 +1,7 @@
 //! The failure of a command: an exit code for programs and a message for people.
 
 use crate::quoting::quoted;
-use client::{AccessError, ConnectionCause, Error, LeaseLoss, NodeDirectoryError};
+use client::{AccessError, Error, LeaseLoss, NodeDirectoryError, Reason};
 use std::ffi::OsStr;
 use std::fmt;
 use std::io;
@@ -219,7 +219,7 @@ impl Failure {
             LeaseLoss::KeyGone { .. } => "find out who wrote or deleted the key, then retry",
         };
         let endpoint = if matches!(loss, LeaseLoss::StoodStill { .. }) { String::new() } else { endpoints };
-        Failure::new(code, format!("{what} is lost: {}", concise(loss))).at(endpoint).with_next(next)
+        Failure::new(code, format!("{what} is lost: {loss}")).at(endpoint).with_next(next)
     }
 
     /// Creates the failure for a lost position in the queue of a lock or an election. The command
@@ -296,7 +296,7 @@ impl Failure {
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         let code = code_of(&error);
-        let message = concise(&error);
+        let message = error.to_string();
         if let Some((cause, next)) = split_advice(&error, &message) {
             return Failure::new(code, cause).at(error.endpoint()).with_next(next);
         }
@@ -305,13 +305,13 @@ impl From<Error> for Failure {
                 "raftkv-cli status, to see which nodes respond; --timeout 30s, to wait longer".to_owned()
             }
             Error::OutcomeUnknown { .. } => "raftkv-cli get KEY --meta, to see whether the write happened".to_owned(),
-            Error::Tls { .. } if ConnectionCause::of(&error) == Some(ConnectionCause::OutsideValidity) => {
+            Error::Tls { reason: Some(Reason::OutsideValidity), .. } => {
                 "check the clocks of both machines; if they are correct, run raftkv-cli cert renew --ca DIR, or get a new certificate from the outside CA if the cluster uses one".to_owned()
             }
             Error::Tls { .. } => {
                 ". DIR/env, or --ca, --cert and --key with files issued for this cluster's clients".to_owned()
             }
-            Error::Permission { .. } if ConnectionCause::of(&error) == Some(ConnectionCause::Revoked) => {
+            Error::Permission { reason: Some(Reason::Revoked), .. } => {
                 "raftkv-cli login TOKEN, with a token from raftkv-cli token create NAME --login".to_owned()
             }
             Error::Permission { .. } => {
@@ -336,15 +336,13 @@ impl From<Error> for Failure {
             Error::LeaseUnknown { .. } => {
                 "raftkv-cli lease list, to see which leases exist; lease grant TTL, to create a new lease".to_owned()
             }
-            Error::LeaseExists { .. } => {
-                "raftkv-cli lease grant TTL, without --id, to let the cluster choose the ID".to_owned()
-            }
             Error::KeyUnknown { .. } => "raftkv-cli scan --keys-only, to see which keys exist".to_owned(),
             Error::NoSpace { .. } => {
                 format!("free space with raftkv-cli del --prefix PREFIX and raftkv-cli compact REV {FULL_STORE}")
             }
             Error::AnswerForgotten { .. } => "raftkv-cli get KEY --meta, to see whether the write happened".to_owned(),
             Error::SessionUnknown { .. }
+            | Error::LeaseExists { .. }
             | Error::TooMany { .. }
             | Error::Unsupported { .. }
             | Error::TooLarge { .. }
@@ -360,7 +358,7 @@ impl From<AccessError> for Failure {
     fn from(error: AccessError) -> Failure {
         let (code, endpoint, cause, next) = match error {
             // Users and roles do not expire, so a retry cannot succeed.
-            AccessError::Request(Error::TooMany { endpoint, cause }) => (
+            AccessError::Request(Error::TooMany { endpoint, cause, .. }) => (
                 Code::Usage,
                 endpoint,
                 cause,
@@ -390,46 +388,18 @@ impl From<AccessError> for Failure {
     }
 }
 
-/// Splits the message about a limit into the cause and the next step. The node ends such a message with
-/// advice for that particular limit, which general advice would only repeat.
+/// Splits the message about a limit or a lease into the cause and the next step. The node ends such a
+/// message with advice, which general advice would only repeat.
 fn split_advice<'a>(error: &Error, message: &'a str) -> Option<(&'a str, String)> {
     let (cause, advice) = message.rsplit_once("; ")?;
     if matches!(error, Error::NoSpace { .. }) {
         return Some((cause, format!("{advice} {FULL_STORE}")));
     }
-    let is_limit = matches!(error, Error::TooMany { .. }) || cause.starts_with("quota exceeded");
+    if matches!(error, Error::LeaseExists { .. }) {
+        return Some((cause, "raftkv-cli lease grant TTL, without --id, to let the cluster choose the ID".to_owned()));
+    }
+    let is_limit = matches!(error, Error::TooMany { .. }) || error.reason() == Some(Reason::QuotaExceeded);
     is_limit.then(|| (cause, advice.to_owned()))
-}
-
-/// Removes the words of an error that only repeat its cause. Each layer of the client adds its own words,
-/// which the library and the JSON output keep because programs may depend on them.
-pub(crate) fn concise(message: &impl fmt::Display) -> String {
-    const REPETITIONS: [(&str, &str); 12] = [
-        ("unreachable: no response", "no response"),
-        ("unavailable: unreachable", "unreachable"),
-        ("unavailable: no response", "no response"),
-        (": unavailable: ", ": "),
-        ("the node refused the connection: the node is", "the node is"),
-        ("a limit has been reached: quota exceeded", "quota exceeded"),
-        ("unavailable: quota exceeded", "quota exceeded"),
-        ("there is no such lease: lease", "lease"),
-        ("the lease already exists: lease", "lease"),
-        ("already exists; choose another ID", "already exists"),
-        ("the lease has expired or was revoked: lease", "lease"),
-        ("there is no such session: session", "session"),
-    ];
-    let message = REPETITIONS.iter().fold(message.to_string(), |message, (long, short)| message.replace(long, short));
-    // The first time is that of the write's last attempt, which may have begun just before the deadline.
-    if let Some((attempt, timeout)) = message.split_once(", and no node reported the outcome within ")
-        && let Some((start, _)) = attempt.split_once("no response within ")
-    {
-        return format!("{start}no response within {timeout}");
-    }
-    // The first time is that of the whole request, and the second that of its last attempt.
-    match message.split_once(": no response within ") {
-        Some((whole, _)) if whole.starts_with("no response within ") => whole.to_owned(),
-        Some(_) | None => message,
-    }
 }
 
 /// Returns the suggested next step after an I/O error on a local file or a standard stream.
@@ -470,93 +440,111 @@ fn code_of(error: &Error) -> Code {
 
 impl From<NodeDirectoryError> for Failure {
     fn from(error: NodeDirectoryError) -> Failure {
-        if let NodeDirectoryError::Io { operation: "issue a certificate in", source, .. } = &error {
-            return Failure::usage(source.to_string()).with_next(
-                "choose such a name for both the user and the certificate; a user with another name can log in only with a token or a password",
-            );
-        }
         let next = match &error {
+            NodeDirectoryError::UserName(_) => {
+                "choose such a name for both the user and the certificate; a user with another name can log in only with a token or a password"
+            }
             NodeDirectoryError::Exists { .. } => "--out DIR, with a new or empty directory",
             NodeDirectoryError::Authority { .. } | NodeDirectoryError::OtherCluster { .. } => {
                 "--ca-dir DIR, with the directory `ca` that `raftkv init` wrote for this cluster"
             }
-            NodeDirectoryError::Io { operation: "read", .. } => {
+            NodeDirectoryError::Unreadable { .. } => {
                 "--ca-dir DIR, with the directory `ca` that `raftkv init` wrote (ca.crt and ca.key)"
             }
             NodeDirectoryError::Io { .. } => "--out DIR, on a file system with free space",
             NodeDirectoryError::Path { .. } => "use the same version of raftkv-cli as the nodes",
         };
-        let code = if matches!(error, NodeDirectoryError::Exists { .. }) { Code::Usage } else { Code::Other };
+        let is_usage = matches!(error, NodeDirectoryError::Exists { .. } | NodeDirectoryError::UserName(_));
+        let code = if is_usage { Code::Usage } else { Code::Other };
         Failure::new(code, error.to_string()).with_next(next)
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
-    use client::Part;
+    use client::routing::policy::{self, Purpose};
+    use protocol::proto::client::{self as wire, ErrorCode};
+    use protocol::proto::control::QuotaKind;
     use std::time::Duration;
+    use transport::ConnectError;
+
+    /// Returns the error of a write that node `n1:1` has refused.
+    pub(crate) fn refused(error: wire::Error) -> Error {
+        policy::judge(Purpose::Write, "n1:1", policy::Failure::Node(error)).into_error()
+    }
+
+    /// Returns the error of a write that node `n1:1` has refused with only a code.
+    pub(crate) fn coded(code: ErrorCode) -> Error {
+        refused(wire::Error::new(code, "because"))
+    }
+
+    /// Returns the error for a node that cannot be reached.
+    pub(crate) fn unreachable(address: &str) -> Error {
+        policy::connect_error(address, &ConnectError::Unreachable { address: address.into(), reason: "gone".into() })
+    }
 
     #[test]
-    fn a_message_says_once_that_a_node_does_not_respond() {
-        for (message, wanted) in [
-            ("node 3 n3: unavailable: unreachable: no response within 1 s", "node 3 n3: no response within 1 s"),
-            ("unavailable: unreachable: connection refused", "unreachable: connection refused"),
-            ("no response within 5 s: no response within 2 s", "no response within 5 s"),
-            (
-                "unknown: no response within 0 s, and no node reported the outcome within 5 s",
-                "unknown: no response within 5 s",
-            ),
-            ("unavailable: there is no leader", "unavailable: there is no leader"),
+    fn a_message_names_its_cause_once() {
+        let lease = |code, text| refused(wire::Error::new(code, text));
+        for (error, wanted) in [
+            (unreachable("n1:1"), "unreachable: gone"),
+            (lease(ErrorCode::LeaseUnknown, "lease 7 does not exist"), "lease 7 does not exist"),
+            (lease(ErrorCode::LeaseExists, "lease 7 already exists; choose another ID"), "lease 7 already exists"),
         ] {
-            assert_eq!(concise(&message), wanted);
+            assert_eq!(Failure::from(error).cause, wanted);
         }
     }
 
     #[test]
     fn the_advice_of_a_node_about_a_limit_is_the_only_next_step() {
-        let endpoint = || "n1:1".to_owned();
-        let quota = "quota exceeded: the prefix \"a; b\" may have 2 keys";
-        let cause = || format!("{quota}; delete keys");
-        for error in [
-            Error::TooMany { endpoint: endpoint(), cause: cause() },
-            Error::Unavailable { endpoint: endpoint(), cause: cause() },
+        for (kind, cause, next) in [
+            (QuotaKind::Keys, "quota exceeded: the prefix ", "delete keys, or raise"),
+            (QuotaKind::Rate, "quota exceeded: user ", "retry later, or raise"),
         ] {
-            assert_eq!(Failure::from(error).to_string(), format!("error: {quota} (endpoint n1:1)\n  try: delete keys"));
+            let failure = Failure::from(refused(*kind.exceeded(b"a; b", 2)));
+            assert!(failure.cause.starts_with(cause) && failure.cause.contains("a; b"), "{failure}");
+            assert!(failure.next.as_ref().is_some_and(|it| it.starts_with(next)), "{failure}");
         }
-        let full = Failure::from(Error::NoSpace { endpoint: endpoint(), cause: "no disk space; add some".into() });
+        let full = Failure::from(refused(wire::Error::new(ErrorCode::NoSpace, "no disk space; add some")));
         assert_eq!(full.cause, "the store is full: no disk space");
         assert_eq!(full.next, Some(format!("add some {FULL_STORE}")));
-        let other = Failure::from(Error::Unavailable { endpoint: endpoint(), cause: "no leader; wait".into() });
+        let other = Failure::from(refused(wire::Error::new(ErrorCode::Unavailable, "no leader; wait")));
         assert_eq!(other.cause, "unavailable: no leader; wait");
     }
 
     #[test]
     fn exit_codes_are_the_contract() {
-        let endpoint = || "n1:1".to_owned();
-        let cause = || "because".to_owned();
+        let read = |failure| policy::judge(Purpose::Read, "n1:1", failure).into_error();
+        let tls = ConnectError::Tls { address: "n1:1".into(), alert: 48, by_peer: true, reason: "because".into() };
         let cases = [
-            (Error::Unavailable { endpoint: endpoint(), cause: cause() }, 5),
-            (Error::TimedOut { endpoint: endpoint(), after: Duration::from_secs(5), cause: cause() }, 5),
-            (Error::OutcomeUnknown { endpoint: endpoint(), cause: cause() }, 6),
-            (Error::Tls { endpoint: endpoint(), cause: cause() }, 7),
-            (Error::Permission { endpoint: endpoint(), cause: cause() }, 7),
-            (Error::TooLarge { endpoint: endpoint(), part: Part::Value, bytes: None, limit: 8 }, 2),
-            (Error::RangeTooLarge { endpoint: endpoint(), cause: cause(), keys_max: 10, bytes_max: 8 }, 2),
-            (Error::Invalid { endpoint: endpoint(), cause: cause() }, 2),
-            (Error::PreconditionFailed { endpoint: endpoint(), existing: None }, 4),
-            (Error::LeaseExists { endpoint: endpoint(), cause: cause() }, 4),
-            (Error::LeaseUnknown { endpoint: endpoint(), cause: cause() }, 3),
-            (Error::KeyUnknown { endpoint: endpoint(), cause: cause() }, 3),
-            (Error::NoSpace { endpoint: endpoint(), cause: cause() }, 5),
-            (Error::TooMany { endpoint: endpoint(), cause: cause() }, 5),
-            (Error::SessionUnknown { endpoint: endpoint(), cause: cause() }, 5),
-            (Error::AnswerForgotten { endpoint: endpoint(), cause: cause() }, 6),
-            (Error::Unsupported { endpoint: endpoint(), cause: cause() }, 2),
-            (Error::CompactedRevision { endpoint: endpoint(), cause: cause(), compacted: Some(9) }, 1),
-            (Error::FutureRevision { endpoint: endpoint(), cause: cause() }, 1),
-            (Error::Internal { endpoint: endpoint(), cause: cause() }, 1),
-            (Error::Corrupt { endpoint: endpoint(), cause: cause() }, 9),
+            (read(policy::Failure::Silent(Duration::from_secs(5))), 5),
+            (read(policy::Failure::Connect(tls)), 7),
+            (read(policy::Failure::Nonsense), 1),
+            (
+                refused(wire::Error {
+                    keys_limit: Some(10),
+                    limit: 8,
+                    ..wire::Error::new(ErrorCode::TooLarge, "because")
+                }),
+                2,
+            ),
+            (coded(ErrorCode::Unavailable), 5),
+            (coded(ErrorCode::OutcomeUnknown), 6),
+            (coded(ErrorCode::Permission), 7),
+            (coded(ErrorCode::TooLarge), 2),
+            (coded(ErrorCode::Invalid), 2),
+            (coded(ErrorCode::LeaseExists), 4),
+            (coded(ErrorCode::LeaseUnknown), 3),
+            (coded(ErrorCode::KeyUnknown), 3),
+            (coded(ErrorCode::NoSpace), 5),
+            (coded(ErrorCode::TooMany), 5),
+            (coded(ErrorCode::SessionUnknown), 5),
+            (coded(ErrorCode::AnswerForgotten), 6),
+            (coded(ErrorCode::Unsupported), 2),
+            (coded(ErrorCode::Compacted), 1),
+            (coded(ErrorCode::FutureRevision), 1),
+            (coded(ErrorCode::Corrupt), 9),
         ];
         for (error, number) in cases {
             let failure = Failure::from(error);
@@ -597,20 +585,21 @@ mod tests {
 
     #[test]
     fn what_the_client_itself_refuses_names_no_endpoint() {
-        let refused = Error::Invalid { endpoint: String::new(), cause: "the name of a lock is empty".into() };
+        let invalid = wire::Error::new(ErrorCode::Invalid, "the name of a lock is empty");
+        let refused = policy::judge(Purpose::Write, "", policy::Failure::Node(invalid)).into_error();
         let text = Failure::from(refused).to_string();
         assert!(text.contains("the name of a lock is empty") && !text.contains("endpoint"), "{text}");
     }
 
     #[test]
     fn a_limit_is_in_the_message() {
-        let error = Error::TooLarge { endpoint: "n1:1".into(), part: Part::Key, bytes: Some(5000), limit: 4096 };
+        let error = refused(wire::Error { limit: 4096, ..wire::Error::new(ErrorCode::TooLarge, "because") });
         assert!(Failure::from(error).to_string().contains("the limit is 4096 bytes"));
     }
 
     #[test]
     fn an_unknown_write_points_at_its_own_key() {
-        let error = Error::OutcomeUnknown { endpoint: "n1:1".into(), cause: "the connection broke".into() };
+        let error = coded(ErrorCode::OutcomeUnknown);
         let failure = Failure::of_write(&error, OsStr::new("it's here"));
         assert_eq!(failure.next.as_deref(), Some(r"raftkv-cli get --meta 'it'\''s here'"));
         assert_eq!(Failure::of_write(&error, OsStr::new("-x")).next.as_deref(), Some("raftkv-cli get --meta -- '-x'"));
@@ -618,13 +607,12 @@ mod tests {
 
     #[test]
     fn a_read_of_what_is_gone_or_to_come_points_at_what_is_there() {
-        let (endpoint, cause) = (|| "n1:1".to_owned(), || "because".to_owned());
         let next = |error: &Error| Failure::of_read(error, "--rev").next.unwrap_or_default();
-        let gone = |compacted| Error::CompactedRevision { endpoint: endpoint(), cause: cause(), compacted };
+        let gone = |compacted| refused(wire::Error { compacted, ..wire::Error::new(ErrorCode::Compacted, "because") });
         assert!(next(&gone(Some(7))).starts_with("--rev 7, the oldest"));
         assert!(next(&gone(None)).starts_with("use an existing revision"));
-        assert!(next(&Error::FutureRevision { endpoint: endpoint(), cause: cause() }).contains("omit --rev"));
-        assert!(next(&Error::Unavailable { endpoint: endpoint(), cause: cause() }).contains("status"));
+        assert!(next(&coded(ErrorCode::FutureRevision)).contains("omit --rev"));
+        assert!(next(&coded(ErrorCode::Unavailable)).contains("status"));
         let broken = Failure::of_aborted_scan(&gone(Some(7))).next.unwrap_or_default();
         assert!(broken.contains("retry") && broken.contains("compact_revisions"), "{broken}");
     }

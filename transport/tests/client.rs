@@ -148,10 +148,10 @@ async fn a_dropped_responder_answers_and_never_claims_a_write_failed() {
         error_of(connection.call(put("drop", 1), None, after(DEADLINE)).await.unwrap()).code(),
         ErrorCode::OutcomeUnknown
     );
-    assert_eq!(
-        error_of(connection.call(get("drop"), None, after(DEADLINE)).await.unwrap()).code(),
-        ErrorCode::Unavailable
-    );
+    let abandoned = error_of(connection.call(get("drop"), None, after(DEADLINE)).await.unwrap());
+    assert_eq!((abandoned.code(), abandoned.reason()), (ErrorCode::Unavailable, wire::ErrorReason::Abandoned));
+    let as_in_0_3_0 = abandoned.because(wire::ErrorReason::Unspecified);
+    assert_eq!(as_in_0_3_0.received_reason(), wire::ErrorReason::Abandoned);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,8 +3,7 @@
 
 use crate::admin::{error_of, failure_of, unknown_outcome};
 use crate::client::{Client, Deadline};
-use crate::error::Error;
-use crate::error_cause::NO_NODE_RESPONDS;
+use crate::error::{Error, Reason};
 use crate::routing::policy::connect_error;
 use crate::routing::route::Doubt;
 use base64::Engine;
@@ -67,7 +66,7 @@ impl Invitation {
         let identity = client.credentials().identity();
         let (cluster, is_for_node) = (identity.cluster.to_string(), member.is_some());
         if !is_for_node && let Err(cause) = Identity::client(identity.cluster.clone(), name) {
-            return Err(Error::Invalid { endpoint: String::new(), cause: cause.to_string() });
+            return Err(Error::Invalid { endpoint: String::new(), cause: cause.to_string(), reason: None });
         }
         let endpoints: Vec<String> = client.member_list().await?.into_iter().map(|it| it.client_address).collect();
         let (authorities, algorithm) = find_issuer(client, &endpoints).await?;
@@ -153,7 +152,8 @@ impl Invitation {
                     }
                     Err(EnrolError::Connect(cause)) => connect_error(&address, &cause),
                     Err(cause @ (EnrolError::OtherCluster | EnrolError::Clock)) => {
-                        Error::Tls { endpoint: address, cause: format!("the node is not trusted: {cause}") }
+                        let reason = matches!(cause, EnrolError::Clock).then_some(Reason::OutsideValidity);
+                        Error::Tls { endpoint: address, cause: format!("the node is not trusted: {cause}"), reason }
                     }
                 });
             }
@@ -174,12 +174,16 @@ impl Invitation {
 /// the one that the holder expects to work.
 fn no_node_responds(errors: &[Error]) -> Option<Error> {
     let describe = |error: &Error| {
-        let Error::Unavailable { endpoint, cause } = error else { return None };
+        let Error::Unavailable { endpoint, cause, .. } = error else { return None };
         Some(format!("{endpoint}: {cause}"))
     };
     let causes = errors.iter().map(describe).collect::<Option<Vec<_>>>()?.join("; ");
     let endpoint = errors.last()?.endpoint().to_owned();
-    Some(Error::Unavailable { endpoint, cause: format!("{NO_NODE_RESPONDS}: {causes}") })
+    Some(Error::Unavailable {
+        endpoint,
+        cause: format!("no node responds: {causes}"),
+        reason: Some(Reason::Unreachable),
+    })
 }
 
 /// Returns the CAs that a member with an issuer trusts, and the issuer's algorithm.

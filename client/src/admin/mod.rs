@@ -11,22 +11,18 @@ pub mod snapshot;
 pub(crate) mod status;
 
 use crate::client::{Client, Deadline};
-use crate::error::{Error, Human};
+use crate::error::{Error, Reason, no_response};
 use crate::routing::endpoint::{Connected, Endpoint};
-use crate::routing::policy::{Failure, Purpose, Verdict, judge};
+use crate::routing::policy::{Failure, Purpose, judge};
 use bytes::Bytes;
 use prost::Message;
-use protocol::ErrorReason;
 use protocol::proto::admin as messages;
 use protocol::proto::admin::request::Kind;
-use protocol::proto::client::ErrorCode;
+use protocol::proto::client::{ErrorCode, ErrorReason};
 use std::sync::Arc;
 use std::time::Duration;
 use transport::AdminError;
 
-/// Begins the message about a maintenance request whose outcome is unknown. The code cannot tell: nodes send
-/// `UNAVAILABLE`, on which released clients retry.
-const OUTCOME_UNKNOWN: &str = "the outcome is unknown: ";
 /// How long a dial may take, unless the client's timeout is shorter.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -118,9 +114,7 @@ impl Client {
 }
 
 pub(crate) fn error_of(address: &str, failure: Failure) -> Error {
-    match judge(Purpose::StaleRead, address, failure) {
-        Verdict::Fail(error) | Verdict::Retry { error, .. } => error,
-    }
+    judge(Purpose::StaleRead, address, failure).into_error()
 }
 
 fn failure_of(error: AdminError) -> Failure {
@@ -137,17 +131,15 @@ fn unknown_outcome(address: &str, failure: &Failure) -> Option<Error> {
             return None;
         }
         Failure::Lost(cause) => cause.clone(),
-        Failure::Silent(after) => format!("no response within {}", Human(*after)),
+        Failure::Silent(after) => no_response(*after),
         Failure::Nonsense => "the response type does not match the request".to_owned(),
-        Failure::Node(error) => match (ErrorCode::try_from(error.code), error.message.strip_prefix(OUTCOME_UNKNOWN)) {
-            (_, Some(cause)) => cause.to_owned(),
-            (Ok(ErrorCode::OutcomeUnknown | ErrorCode::Timeout | ErrorCode::Internal) | Err(_), None) => {
-                error.message.clone()
-            }
-            // A node also says this if it stops while the change is in its log.
-            (Ok(_), None) if ErrorReason::of(error) == Some(ErrorReason::Stopping) => error.message.clone(),
-            (Ok(_), None) => return None,
+        Failure::Node(error) => match (ErrorCode::try_from(error.code), error.received_reason()) {
+            // A node also says that it is stopping while the change is in its log.
+            (Ok(ErrorCode::OutcomeUnknown | ErrorCode::Timeout | ErrorCode::Internal) | Err(_), _)
+            | (_, ErrorReason::Unconfirmed | ErrorReason::Stopping) => error.cause().to_owned(),
+            (Ok(_), _) => return None,
         },
     };
-    Some(Error::OutcomeUnknown { endpoint: address.to_owned(), cause })
+    let reason = matches!(failure, Failure::Silent(_)).then_some(Reason::NoResponse);
+    Some(Error::OutcomeUnknown { endpoint: address.to_owned(), cause, reason })
 }

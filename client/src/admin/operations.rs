@@ -125,7 +125,7 @@ fn observation(node: &MemberStatus) -> Observation {
         member: node.member.as_ref().map(member),
         address: node.address.clone(),
         status: node.status.as_ref().ok().map(status),
-        failure: error.map(ToString::to_string).unwrap_or_default(),
+        failure: error.map(Error::detail).unwrap_or_default(),
         is_refused: error.is_some_and(Error::is_permission),
         report: None,
     }

@@ -267,7 +267,7 @@ fn arrange(answers: Vec<(String, Result<Status, Error>)>, members: &[Member]) ->
         if !lines.iter().any(|line| line.member.as_ref().is_some_and(|known| known.id == member.id)) {
             let endpoint = member.client_address.clone();
             let cause = "its client address is not known".to_owned();
-            let status = Err(Error::Unavailable { endpoint: endpoint.clone(), cause });
+            let status = Err(Error::Unavailable { endpoint: endpoint.clone(), cause, reason: None });
             lines.push(MemberStatus { member: Some(member.clone()), address: endpoint, status });
         }
     }
@@ -288,7 +288,7 @@ mod tests {
     }
 
     fn down(endpoint: &str) -> Error {
-        Error::Unavailable { endpoint: endpoint.into(), cause: "unreachable".into() }
+        Error::Unavailable { endpoint: endpoint.into(), cause: "unreachable".into(), reason: None }
     }
 
     #[test]

@@ -135,7 +135,7 @@ pub enum LeaseLoss {
         standstill: Duration,
     },
     /// The lease was revoked, or has expired by the cluster's clock.
-    #[error("the lease has expired or was revoked: {cause}")]
+    #[error("{cause}")]
     Ended {
         /// The cluster's message.
         cause: String,
@@ -430,7 +430,7 @@ async fn keep_alive(client: Client, granted: GrantedLease, mut held: Held, state
         let sent = clock.now();
         if sent >= held.until {
             let cause =
-                failure.map_or_else(|| "no keep-alive was sent in time".to_owned(), |error: Error| error.to_string());
+                failure.map_or_else(|| "no keep-alive was sent in time".to_owned(), |error: Error| error.detail());
             return lose(&state_sender, too_late(clock, ttl, held.acts_by, cause));
         }
         // A response that arrives after the expiry is too late.
@@ -450,7 +450,7 @@ async fn keep_alive(client: Client, granted: GrantedLease, mut held: Held, state
             }
             Err(Error::LeaseUnknown { cause, .. }) => return lose(&state_sender, LeaseLoss::Ended { cause }),
             Err(error) if clock.now() >= held.until => {
-                return lose(&state_sender, too_late(clock, ttl, held.until, error.to_string()));
+                return lose(&state_sender, too_late(clock, ttl, held.until, error.detail()));
             }
             Err(error) => {
                 tracing::debug!(lease = id, %error, "keep-alive failed; retrying");

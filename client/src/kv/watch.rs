@@ -62,7 +62,7 @@ impl WatchStream {
             }
             None => {
                 let (endpoint, cause) = (String::new(), "the runtime of this watch is stopping".to_owned());
-                Err(Error::Unavailable { endpoint, cause })
+                Err(Error::Unavailable { endpoint, cause, reason: None })
             }
         }
     }

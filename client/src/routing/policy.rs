@@ -13,12 +13,12 @@
 //!
 //! This file does no I/O. Times and randomness are arguments.
 
-use crate::error::{Error, Human, Part};
+use crate::error::{Error, Part, Reason, no_response};
 use crate::routing::limits::Excess;
 use protocol::proto::client as wire;
 use std::time::Duration;
-use transport::ConnectError;
-use wire::ErrorCode;
+use transport::{ConnectError, RefusalCode};
+use wire::{ErrorCode, ErrorReason};
 
 /// The first pause between two rounds over all endpoints.
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
@@ -45,9 +45,6 @@ const RETRY_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// The round of an attempt that no other attempt follows, so that it may use all the remaining time.
 pub(crate) const ONLY_ROUND: u32 = u32::MAX;
-
-/// The beginning of the message about a dial that has timed out. The duration follows it.
-pub(super) const UNREACHABLE_FOR: &str = "unreachable: no response within ";
 
 /// The role that a removed node reports.
 const REMOVED: &str = "removed";
@@ -142,21 +139,31 @@ pub enum Verdict {
     Fail(Error),
 }
 
+impl Verdict {
+    /// Returns the error, for a caller that does not retry.
+    #[must_use]
+    pub fn into_error(self) -> Error {
+        let (Verdict::Fail(error) | Verdict::Retry { error, .. }) = self;
+        error
+    }
+}
+
 /// Decides what to do after a failure.
 pub fn judge(purpose: Purpose, endpoint: &str, failure: Failure) -> Verdict {
     let endpoint_owned = || endpoint.to_owned();
     match failure {
         Failure::Connect(cause) => retry(connect_error(endpoint, &cause), Weight::Silence),
         Failure::LeaderElsewhere { leader, after } => {
-            let cause = format!("{UNREACHABLE_FOR}{}", Human(after));
-            let error = Error::Unavailable { endpoint: endpoint_owned(), cause };
+            let error = connect_error(endpoint, &ConnectError::TimedOut { address: endpoint_owned(), after });
             Verdict::Retry { leader: Some(leader), error, weight: Weight::Silence }
         }
-        Failure::NotSent(cause) => retry(Error::Unavailable { endpoint: endpoint_owned(), cause }, Weight::Silence),
-        Failure::Lost(cause) => possibly_delivered(purpose, endpoint, cause, Weight::Silence),
+        Failure::NotSent(cause) => {
+            retry(Error::Unavailable { endpoint: endpoint_owned(), cause, reason: None }, Weight::Silence)
+        }
+        Failure::Lost(cause) => possibly_delivered(purpose, endpoint, cause, None, Weight::Silence),
         Failure::Silent(after) => match purpose {
             Purpose::Write | Purpose::RepeatableWrite | Purpose::OpenSession => {
-                possibly_delivered(purpose, endpoint, format!("no response within {}", Human(after)), Weight::Silence)
+                possibly_delivered(purpose, endpoint, no_response(after), Some(Reason::NoResponse), Weight::Silence)
             }
             Purpose::Read | Purpose::LeaseRead | Purpose::StaleRead => {
                 let cause = "the node did not respond".to_owned();
@@ -178,13 +185,21 @@ fn retry(error: Error, weight: Weight) -> Verdict {
 }
 
 /// Returns the verdict for a request that may have arrived and whose result is unknown.
-fn possibly_delivered(purpose: Purpose, endpoint: &str, cause: String, weight: Weight) -> Verdict {
+fn possibly_delivered(
+    purpose: Purpose,
+    endpoint: &str,
+    cause: String,
+    reason: Option<Reason>,
+    weight: Weight,
+) -> Verdict {
     let endpoint = endpoint.to_owned();
     match purpose {
-        Purpose::Write => Verdict::Fail(Error::OutcomeUnknown { endpoint, cause }),
-        Purpose::RepeatableWrite | Purpose::OpenSession => retry(Error::OutcomeUnknown { endpoint, cause }, weight),
+        Purpose::Write => Verdict::Fail(Error::OutcomeUnknown { endpoint, cause, reason }),
+        Purpose::RepeatableWrite | Purpose::OpenSession => {
+            retry(Error::OutcomeUnknown { endpoint, cause, reason }, weight)
+        }
         Purpose::Read | Purpose::LeaseRead | Purpose::StaleRead => {
-            retry(Error::Unavailable { endpoint, cause }, weight)
+            retry(Error::Unavailable { endpoint, cause, reason }, weight)
         }
     }
 }
@@ -194,14 +209,21 @@ fn possibly_delivered(purpose: Purpose, endpoint: &str, cause: String, weight: W
 fn invalid_response(purpose: Purpose, endpoint: String, cause: impl Into<String>) -> Verdict {
     let cause = cause.into();
     Verdict::Fail(if purpose.is_write() {
-        Error::OutcomeUnknown { endpoint, cause }
+        Error::OutcomeUnknown { endpoint, cause, reason: None }
     } else {
         Error::Internal { endpoint, cause }
     })
 }
 
 fn node_error(purpose: Purpose, endpoint: &str, error: wire::Error) -> Verdict {
-    let wire::Error { code, message: cause, leader, limit, keys_limit, compacted } = error;
+    #[expect(clippy::wildcard_enum_match_arm, reason = "callers need no other reason of a node")]
+    let reason = match error.received_reason() {
+        ErrorReason::QuotaExceeded => Some(Reason::QuotaExceeded),
+        ErrorReason::DuplicateKey => Some(Reason::DuplicateKey),
+        ErrorReason::Revoked => Some(Reason::Revoked),
+        _ => None,
+    };
+    let wire::Error { code, message: cause, leader, limit, keys_limit, compacted, .. } = error;
     let endpoint = endpoint.to_owned();
     let Ok(code) = ErrorCode::try_from(code) else {
         let cause = format!("the node responded with error {code}, which this version does not know: {cause}");
@@ -209,39 +231,39 @@ fn node_error(purpose: Purpose, endpoint: &str, error: wire::Error) -> Verdict {
     };
     Verdict::Fail(match code {
         ErrorCode::NotLeader if leader.as_ref().is_some_and(|member| member.kind == REMOVED) => {
-            return retry(Error::Unavailable { endpoint, cause }, Weight::Removed);
+            return retry(Error::Unavailable { endpoint, cause, reason }, Weight::Removed);
         }
         ErrorCode::NotLeader => {
             let leader = leader.map(|member| member.client_address).filter(|address| !address.is_empty());
             let weight = if leader.is_some() { Weight::Redirect } else { Weight::Leaderless };
-            return Verdict::Retry { leader, error: Error::Unavailable { endpoint, cause }, weight };
+            return Verdict::Retry { leader, error: Error::Unavailable { endpoint, cause, reason }, weight };
         }
-        ErrorCode::Unavailable if purpose == Purpose::OpenSession => Error::Unavailable { endpoint, cause },
-        ErrorCode::Unavailable => return retry(Error::Unavailable { endpoint, cause }, Weight::Reason),
+        ErrorCode::Unavailable if purpose == Purpose::OpenSession => Error::Unavailable { endpoint, cause, reason },
+        ErrorCode::Unavailable => return retry(Error::Unavailable { endpoint, cause, reason }, Weight::Reason),
         // The write may have entered the log before the failure.
         ErrorCode::OutcomeUnknown | ErrorCode::Timeout => {
-            return possibly_delivered(purpose, &endpoint, cause, Weight::Reason);
+            return possibly_delivered(purpose, &endpoint, cause, reason, Weight::Reason);
         }
         ErrorCode::Internal if purpose.is_write() => {
-            return possibly_delivered(purpose, &endpoint, format!("internal error: {cause}"), Weight::Reason);
+            return possibly_delivered(purpose, &endpoint, format!("internal error: {cause}"), reason, Weight::Reason);
         }
         ErrorCode::Internal => Error::Internal { endpoint, cause },
         ErrorCode::TooLarge => match keys_limit {
             // The transaction has too many compares and operations, so no byte limit is reported.
-            Some(_) if limit == 0 => Error::Invalid { endpoint, cause },
+            Some(_) if limit == 0 => Error::Invalid { endpoint, cause, reason },
             Some(keys_max) => Error::RangeTooLarge { endpoint, cause, keys_max, bytes_max: limit },
             None if purpose.is_write() => Error::TooLarge { endpoint, part: Part::Request, bytes: None, limit },
             // For a read, the response is too large, and the node's message says what to request
             // instead.
-            None => Error::Invalid { endpoint, cause },
+            None => Error::Invalid { endpoint, cause, reason },
         },
         // Another node may have capacity, or this node may have capacity later.
         ErrorCode::TooMany | ErrorCode::WatchOverloaded if !purpose.is_write() => {
-            return retry(Error::Unavailable { endpoint, cause }, Weight::Reason);
+            return retry(Error::Unavailable { endpoint, cause, reason }, Weight::Reason);
         }
-        ErrorCode::Invalid | ErrorCode::WatchOverloaded => Error::Invalid { endpoint, cause },
+        ErrorCode::Invalid | ErrorCode::WatchOverloaded => Error::Invalid { endpoint, cause, reason },
         // Each attempt pauses writes for a while, so the caller decides whether to retry.
-        ErrorCode::NotHandedOver => Error::Unavailable { endpoint, cause },
+        ErrorCode::NotHandedOver => Error::Unavailable { endpoint, cause, reason },
         ErrorCode::Unsupported => Error::Unsupported { endpoint, cause },
         ErrorCode::LeaseUnknown => Error::LeaseUnknown { endpoint, cause },
         ErrorCode::LeaseExists => Error::LeaseExists { endpoint, cause },
@@ -249,8 +271,8 @@ fn node_error(purpose: Purpose, endpoint: &str, error: wire::Error) -> Verdict {
         ErrorCode::AnswerForgotten => Error::AnswerForgotten { endpoint, cause },
         ErrorCode::NoSpace => Error::NoSpace { endpoint, cause },
         ErrorCode::KeyUnknown => Error::KeyUnknown { endpoint, cause },
-        ErrorCode::TooMany => Error::TooMany { endpoint, cause },
-        ErrorCode::Permission => Error::Permission { endpoint, cause },
+        ErrorCode::TooMany => Error::TooMany { endpoint, cause, reason },
+        ErrorCode::Permission => Error::Permission { endpoint, cause, reason },
         ErrorCode::Compacted => Error::CompactedRevision { endpoint, cause, compacted },
         ErrorCode::FutureRevision => Error::FutureRevision { endpoint, cause },
         ErrorCode::Corrupt => Error::Corrupt { endpoint, cause },
@@ -260,36 +282,33 @@ fn node_error(purpose: Purpose, endpoint: &str, error: wire::Error) -> Verdict {
 /// Converts a failed dial into the caller's error. The error has a field for the address, so the
 /// message omits it.
 pub fn connect_error(endpoint: &str, error: &ConnectError) -> Error {
-    let endpoint = endpoint.to_owned();
-    match error {
-        ConnectError::Tls { reason, .. } => Error::Tls { endpoint, cause: format!("TLS: {reason}") },
+    let (cause, reason) = match error {
+        ConnectError::Tls { reason, .. } => {
+            (format!("TLS: {reason}"), error.is_outside_validity().then_some(Reason::OutsideValidity))
+        }
         ConnectError::WrongPeer { found, wanted, .. } => {
-            Error::Tls { endpoint, cause: format!("{found} responded, but {wanted} was expected") }
+            (format!("{found} responded, but {wanted} was expected"), None)
         }
-        ConnectError::PeerIdentity { cause, .. } => {
-            Error::Tls { endpoint, cause: format!("the node cannot be identified: {cause}") }
-        }
-        ConnectError::Refused { reason, .. } if error.is_permission() => {
-            Error::Permission { endpoint, cause: format!("the node refused the connection: {reason}") }
-        }
-        ConnectError::Refused { reason, .. } => {
-            Error::Unavailable { endpoint, cause: format!("the node refused the connection: {reason}") }
-        }
-        ConnectError::Resolve { detail, .. } => {
-            Error::Unavailable { endpoint, cause: format!("the address does not resolve: {detail}") }
-        }
-        ConnectError::Socket { detail, .. } => {
-            Error::Unavailable { endpoint, cause: format!("no local socket: {detail}") }
-        }
-        ConnectError::Unreachable { reason, .. } => {
-            Error::Unavailable { endpoint, cause: format!("unreachable: {reason}") }
-        }
-        ConnectError::TimedOut { after, .. } => {
-            Error::Unavailable { endpoint, cause: format!("{UNREACHABLE_FOR}{}", Human(*after)) }
-        }
-        ConnectError::Protocol { reason, .. } => {
-            Error::Unavailable { endpoint, cause: format!("it does not speak this protocol: {reason}") }
-        }
+        ConnectError::PeerIdentity { cause, .. } => (format!("the node cannot be identified: {cause}"), None),
+        ConnectError::Refused { code: RefusalCode::Done, reason, .. } => (reason.clone(), None),
+        // The client's credentials have a readable identity, so only a revocation leads to this code.
+        ConnectError::Refused { code, reason, .. } => (
+            format!("the node refused the connection: {reason}"),
+            (*code == RefusalCode::NoIdentity).then_some(Reason::Revoked),
+        ),
+        ConnectError::Resolve { detail, .. } => (format!("the address does not resolve: {detail}"), None),
+        ConnectError::Socket { detail, .. } => (format!("no local socket: {detail}"), None),
+        ConnectError::Unreachable { reason, .. } => (format!("unreachable: {reason}"), Some(Reason::Unreachable)),
+        ConnectError::TimedOut { after, .. } => (no_response(*after), Some(Reason::NoResponse)),
+        ConnectError::Protocol { reason, .. } => (format!("it does not speak this protocol: {reason}"), None),
+    };
+    let endpoint = endpoint.to_owned();
+    if !error.is_permission() {
+        Error::Unavailable { endpoint, cause, reason }
+    } else if matches!(error, ConnectError::Refused { .. }) {
+        Error::Permission { endpoint, cause, reason }
+    } else {
+        Error::Tls { endpoint, cause, reason }
     }
 }
 
@@ -339,14 +358,7 @@ mod tests {
     const READS: [Purpose; 3] = [Purpose::Read, Purpose::LeaseRead, Purpose::StaleRead];
 
     fn answered(code: ErrorCode) -> Failure {
-        Failure::Node(wire::Error {
-            code: code.into(),
-            message: "because".into(),
-            leader: None,
-            limit: 7,
-            keys_limit: None,
-            compacted: None,
-        })
+        Failure::Node(wire::Error { code: code.into(), message: "because".into(), limit: 7, ..wire::Error::default() })
     }
 
     fn is_retry(verdict: &Verdict) -> bool {
@@ -362,14 +374,7 @@ mod tests {
             answered(ErrorCode::OutcomeUnknown),
             answered(ErrorCode::Timeout),
             answered(ErrorCode::Internal),
-            Failure::Node(wire::Error {
-                code: 999,
-                message: String::new(),
-                leader: None,
-                limit: 0,
-                keys_limit: None,
-                compacted: None,
-            }),
+            Failure::Node(wire::Error { code: 999, message: String::new(), ..wire::Error::default() }),
         ];
         for failure in doubtful {
             let shown = format!("{failure:?}");
@@ -487,9 +492,7 @@ mod tests {
             code: ErrorCode::NotLeader.into(),
             message: "not the leader".into(),
             leader: Some(leader),
-            limit: 0,
-            keys_limit: None,
-            compacted: None,
+            ..wire::Error::default()
         });
         let Verdict::Retry { leader, weight, .. } = judge(Purpose::Write, "n1:1", failure) else {
             panic!("a redirect has to be followed")
@@ -530,7 +533,7 @@ mod tests {
             Error::RangeTooLarge { endpoint: "n1:1".into(), cause: cause.clone(), keys_max: 3, bytes_max: 7 };
         assert_eq!(judge(Purpose::Write, "n1:1", too_much), Verdict::Fail(expected));
         let too_many = Failure::Node(wire::Error { keys_limit: Some(3), limit: 0, ..error });
-        let expected = Error::Invalid { endpoint: "n1:1".into(), cause };
+        let expected = Error::Invalid { endpoint: "n1:1".into(), cause, reason: None };
         assert_eq!(judge(Purpose::Write, "n1:1", too_many), Verdict::Fail(expected));
     }
 
@@ -542,16 +545,28 @@ mod tests {
         assert!(connect_error("n1:1", &tls).is_permission());
         let role = ConnectError::Refused {
             address: address(),
-            code: transport::RefusalCode::WrongRole,
+            code: RefusalCode::WrongRole,
             reason: "a node's certificate".into(),
         };
         assert!(connect_error("n1:1", &role).is_permission());
         let closing = ConnectError::Refused {
             address: address(),
-            code: transport::RefusalCode::Done,
+            code: RefusalCode::Done,
             reason: "the node is shutting down".into(),
         };
         assert!(!connect_error("n1:1", &closing).is_permission());
+    }
+
+    #[test]
+    fn a_failed_dial_has_its_reason_whatever_the_message_says() {
+        let reason = |error| connect_error("n1:1", &error).reason();
+        let tls =
+            |alert, text: &str| ConnectError::Tls { address: "n1:1".into(), alert, by_peer: true, reason: text.into() };
+        assert_eq!(reason(tls(45, "in other words")), Some(Reason::OutsideValidity));
+        assert_eq!(reason(tls(48, "the CA `clockwork` is unknown")), None);
+        let refused = |code| ConnectError::Refused { address: "n1:1".into(), code, reason: "in other words".into() };
+        assert_eq!(reason(refused(RefusalCode::NoIdentity)), Some(Reason::Revoked));
+        assert_eq!(reason(refused(RefusalCode::WrongCluster)), None);
     }
 
     #[test]

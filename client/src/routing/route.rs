@@ -13,9 +13,9 @@
 //! outcome. A node looks for the write's cached response before it rejects the write, and the node
 //! has that response once it has applied the earlier attempt.
 
-use crate::error::{Error, Human};
+use crate::error::{Error, Human, Reason, no_response};
 use crate::routing::directory::{Address, Directory};
-use crate::routing::policy::{self, Purpose, UNREACHABLE_FOR, Verdict, Weight};
+use crate::routing::policy::{self, Purpose, Verdict, Weight};
 use std::time::{Duration, Instant};
 
 /// The retry state of one request: the current round, the nodes tried and the errors so far.
@@ -46,13 +46,14 @@ pub struct Doubt(Option<UncertainAttempt>);
 struct UncertainAttempt {
     endpoint: String,
     cause: String,
+    reason: Option<Reason>,
 }
 
 impl Doubt {
     /// Records the error of an attempt.
     pub fn note(&mut self, error: &Error) {
-        if let Error::OutcomeUnknown { endpoint, cause } = error {
-            self.0 = Some(UncertainAttempt { endpoint: endpoint.clone(), cause: cause.clone() });
+        if let Error::OutcomeUnknown { endpoint, cause, reason } = error {
+            self.0 = Some(UncertainAttempt { endpoint: endpoint.clone(), cause: cause.clone(), reason: *reason });
         }
     }
 
@@ -60,9 +61,9 @@ impl Doubt {
     #[must_use]
     pub fn conclude(&self, error: Error) -> Error {
         match &self.0 {
-            Some(UncertainAttempt { endpoint, cause }) if error.is_certainly_not_applied() => {
-                let cause = format!("{cause}; a later attempt failed: {error}");
-                Error::OutcomeUnknown { endpoint: endpoint.clone(), cause }
+            Some(UncertainAttempt { endpoint, cause, .. }) if error.is_certainly_not_applied() => {
+                let cause = format!("{cause}; a later attempt failed: {}", error.detail());
+                Error::OutcomeUnknown { endpoint: endpoint.clone(), cause, reason: None }
             }
             Some(_) | None => error,
         }
@@ -232,20 +233,24 @@ impl Route {
     /// Returns the error to report at the deadline: "outcome unknown" if an attempt may have been
     /// applied, and otherwise the most useful error.
     pub fn give_up(&self, directory: &Directory, timeout: Duration) -> Error {
-        if let Some(UncertainAttempt { endpoint, cause }) = &self.doubt.0 {
-            let cause = format!("{cause}, and no node reported the outcome within {}", Human(timeout));
-            return Error::OutcomeUnknown { endpoint: endpoint.clone(), cause };
+        // The last attempt had only the rest of the time, which says nothing about the caller's timeout.
+        if let Some(UncertainAttempt { endpoint, cause, reason }) = &self.doubt.0 {
+            let cause = match reason {
+                Some(Reason::NoResponse) => no_response(timeout),
+                _ => format!("{cause}, and no node reported the outcome within {}", Human(timeout)),
+            };
+            return Error::OutcomeUnknown { endpoint: endpoint.clone(), cause, reason: *reason };
         }
         match self.best_error.clone() {
             Some((_, Error::TimedOut { endpoint, cause, .. })) => Error::TimedOut { endpoint, after: timeout, cause },
-            // The last dial had only the rest of the time, which says nothing about the caller's timeout.
-            Some((_, Error::Unavailable { endpoint, cause })) if cause.starts_with(UNREACHABLE_FOR) => {
-                Error::Unavailable { endpoint, cause: format!("{UNREACHABLE_FOR}{}", Human(timeout)) }
+            Some((_, Error::Unavailable { endpoint, reason: reason @ Some(Reason::NoResponse), .. })) => {
+                Error::Unavailable { endpoint, cause: no_response(timeout), reason }
             }
             Some((_, error)) => error,
             None => Error::Unavailable {
                 endpoint: directory.configured()[0].to_string(),
                 cause: format!("nothing could be sent within {}", Human(timeout)),
+                reason: None,
             },
         }
     }
@@ -256,7 +261,7 @@ mod tests {
     use super::*;
 
     fn unavailable(endpoint: &str, cause: &str) -> Error {
-        Error::Unavailable { endpoint: endpoint.into(), cause: cause.into() }
+        Error::Unavailable { endpoint: endpoint.into(), cause: cause.into(), reason: None }
     }
 
     fn redirect(from: &str, to: &str) -> Verdict {
@@ -268,7 +273,7 @@ mod tests {
     }
 
     fn tls(at: &str) -> Verdict {
-        let error = Error::Tls { endpoint: at.into(), cause: "unknown authority".into() };
+        let error = Error::Tls { endpoint: at.into(), cause: "unknown authority".into(), reason: None };
         Verdict::Retry { leader: None, error, weight: Weight::Silence }
     }
 
@@ -394,10 +399,20 @@ mod tests {
     fn an_unreachable_node_is_reported_with_the_time_of_the_whole_request() {
         let mut walk = Walk::new(Purpose::Read, &["a:1"]);
         walk.next();
-        let error = unavailable("a:1", "unreachable: no response within 423 ms");
-        walk.failed("a:1", Verdict::Retry { leader: None, error, weight: Weight::Silence }).unwrap();
+        let late = transport::ConnectError::TimedOut { address: "a:1".into(), after: Duration::from_millis(423) };
+        walk.failed("a:1", policy::judge(Purpose::Read, "a:1", policy::Failure::Connect(late))).unwrap();
         let error = walk.route.give_up(&walk.directory, Duration::from_secs(5));
-        assert_eq!(error, unavailable("a:1", "unreachable: no response within 5 s"));
+        assert_eq!(error.to_string(), "no response within 5 s");
+    }
+
+    #[test]
+    fn a_write_without_a_response_is_reported_with_the_time_of_the_whole_request() {
+        let mut walk = Walk::new(Purpose::RepeatableWrite, &["a:1"]);
+        walk.next();
+        let silent = policy::Failure::Silent(Duration::from_millis(423));
+        walk.failed("a:1", policy::judge(Purpose::RepeatableWrite, "a:1", silent)).unwrap();
+        let error = walk.route.give_up(&walk.directory, Duration::from_secs(5));
+        assert_eq!(error.to_string(), "the outcome of the write is unknown: no response within 5 s");
     }
 
     #[test]
@@ -412,7 +427,7 @@ mod tests {
     }
 
     fn unknown_outcome(at: &str) -> Verdict {
-        let error = Error::OutcomeUnknown { endpoint: at.into(), cause: "the connection broke".into() };
+        let error = Error::OutcomeUnknown { endpoint: at.into(), cause: "the connection broke".into(), reason: None };
         Verdict::Retry { leader: None, error, weight: Weight::Silence }
     }
 
@@ -422,9 +437,9 @@ mod tests {
         let cause = || "because".to_owned();
         for refusal in [
             Error::SessionUnknown { endpoint: endpoint(), cause: cause() },
-            Error::TooMany { endpoint: endpoint(), cause: cause() },
-            Error::Invalid { endpoint: endpoint(), cause: cause() },
-            Error::Permission { endpoint: endpoint(), cause: cause() },
+            Error::TooMany { endpoint: endpoint(), cause: cause(), reason: None },
+            Error::Invalid { endpoint: endpoint(), cause: cause(), reason: None },
+            Error::Permission { endpoint: endpoint(), cause: cause(), reason: None },
         ] {
             let mut walk = Walk::new(Purpose::RepeatableWrite, &["a:1", "b:1"]);
             walk.next();

@@ -188,7 +188,7 @@ impl Client {
             "nothing could be sent within {}: earlier writes are still waiting for a response",
             Human(self.timeout())
         );
-        Error::Unavailable { endpoint: self.directory().configured()[0].to_string(), cause }
+        Error::Unavailable { endpoint: self.directory().configured()[0].to_string(), cause, reason: None }
     }
 
     /// Closes the session, so that the cluster need not keep it until it expires. This is meant for
@@ -222,7 +222,7 @@ impl Client {
 fn not_sent(error: Error, timeout: Duration) -> Error {
     if let Error::OutcomeUnknown { endpoint, .. } = error {
         let cause = format!("no session could be opened within {}, so the write was not sent", Human(timeout));
-        return Error::Unavailable { endpoint, cause };
+        return Error::Unavailable { endpoint, cause, reason: None };
     }
     error
 }
@@ -240,7 +240,8 @@ mod tests {
 
     #[test]
     fn an_unknown_outcome_of_opening_a_session_is_not_that_of_the_write() {
-        let unknown = Error::OutcomeUnknown { endpoint: "n1:1".into(), cause: "the outcome is unknown".into() };
+        let unknown =
+            Error::OutcomeUnknown { endpoint: "n1:1".into(), cause: "the outcome is unknown".into(), reason: None };
         let error = not_sent(unknown, Duration::from_secs(2));
         assert!(error.is_certainly_not_applied());
         assert_eq!(error.to_string(), "unavailable: no session could be opened within 2 s, so the write was not sent");

@@ -19,7 +19,7 @@ use raftkv_client as client;
 use raftkv_client::routing::clock::Clock;
 use std::collections::VecDeque;
 use std::net::{SocketAddr, UdpSocket};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use transport::{ClientLimits, ClientListener, ClientService, Credentials, Responder, ScanResponder, SizeLimits};
@@ -153,9 +153,7 @@ impl ClientService for Script {
                     code,
                     message: "not the leader".into(),
                     leader,
-                    limit: 0,
-                    keys_limit: None,
-                    compacted: None,
+                    ..wire::Error::default()
                 }));
             }
             Some(Answer::Drop) => drop(responder),

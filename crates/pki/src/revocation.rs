@@ -14,7 +14,7 @@ use std::time::UNIX_EPOCH;
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::time::ASN1Time;
 
-/// The end of the message for a revoked certificate, by which clients recognize it.
+/// The end of the message for a revoked certificate, by which clients of version 0.3.0 recognize it.
 pub const ASK_FOR_CERTIFICATE: &str = "ask an administrator for a new certificate";
 
 /// The prefix of the subject that revokes a key.

@@ -1,51 +1,55 @@
-//! The reasons that distinguish errors with the same error code.
+//! Creates errors, and tells apart those with the same code.
 //!
-//! Released clients can construct an `Error` field by field, so adding a field for the reason would
-//! break their code. Instead, the reason is recognized by the error's text. The texts below are a
-//! fixed part of the wire protocol: every released node sends exactly these texts. This file is the
-//! only place that compares them.
+//! Version 0.3.0 does not know the field `reason`, and compares messages instead. The texts below are
+//! therefore a fixed part of the wire protocol, in both directions. This file is the only place that
+//! compares them.
 
-use crate::proto::client::{Error, ErrorCode};
+use crate::proto::client::{Error, ErrorCode, ErrorReason};
 
-/// A reason for an error that callers handle differently from other errors with the same code.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum ErrorReason {
-    /// More writes are waiting than the cluster can complete in time.
-    Overloaded,
-    /// The node is shutting down.
-    Stopping,
-    /// The transaction writes a key twice.
-    DuplicateKey,
-    /// Transactions are nested too deeply.
-    TooDeep,
-}
+const UNCONFIRMED: &str = "the outcome is unknown: ";
 
-const REASONS: [(ErrorReason, ErrorCode, &str); 4] = [
-    (
-        ErrorReason::Overloaded,
-        ErrorCode::Unavailable,
-        "overloaded: more writes wait than the cluster gets done in time",
-    ),
-    (ErrorReason::Stopping, ErrorCode::Unavailable, "the node is stopping"),
-    (
-        ErrorReason::DuplicateKey,
-        ErrorCode::Invalid,
-        "the transaction writes one key twice, or writes it and deletes a range that holds it",
-    ),
-    (ErrorReason::TooDeep, ErrorCode::Invalid, "transactions are nested more than 4 levels deep"),
-];
-
-impl ErrorReason {
-    /// Decodes the reason of an error. Returns `None` if the code says everything.
+impl Error {
+    /// Creates an error with only a code and a message.
     #[must_use]
-    pub fn of(error: &Error) -> Option<ErrorReason> {
-        ErrorReason::decode(error.code(), &error.message)
+    pub fn new(code: ErrorCode, message: impl Into<String>) -> Error {
+        Error { code: code.into(), message: message.into(), ..Error::default() }
     }
 
-    /// Decodes the reason from the code and the message of an error.
+    /// Adds the reason.
     #[must_use]
-    pub fn decode(code: ErrorCode, message: &str) -> Option<ErrorReason> {
-        REASONS.iter().find(|known| (known.1, known.2) == (code, message)).map(|known| known.0)
+    pub fn because(self, reason: ErrorReason) -> Error {
+        Error { reason: reason.into(), ..self }
+    }
+
+    /// Creates the error for a maintenance request that may still take effect.
+    #[must_use]
+    pub fn unconfirmed(cause: impl std::fmt::Display) -> Error {
+        Error::new(ErrorCode::Unavailable, format!("{UNCONFIRMED}{cause}")).because(ErrorReason::Unconfirmed)
+    }
+
+    /// Returns the message without the words that [`unconfirmed`](Error::unconfirmed) adds.
+    #[must_use]
+    pub fn cause(&self) -> &str {
+        self.message.strip_prefix(UNCONFIRMED).unwrap_or(&self.message)
+    }
+
+    /// Returns the reason of an error from another process, which may run version 0.3.0.
+    #[must_use]
+    pub fn received_reason(&self) -> ErrorReason {
+        use ErrorCode::{Invalid, Permission, TooMany, Unavailable};
+        match (self.code(), self.message.as_str()) {
+            _ if self.reason != 0 => self.reason(),
+            (Unavailable, "overloaded: more writes wait than the cluster gets done in time") => ErrorReason::Overloaded,
+            (Unavailable, "the node is stopping") => ErrorReason::Stopping,
+            (Unavailable, "the node gave up on the request; try another node") => ErrorReason::Abandoned,
+            (Unavailable, text) if text.starts_with(UNCONFIRMED) => ErrorReason::Unconfirmed,
+            (Unavailable | TooMany, text) if text.starts_with("quota exceeded: ") => ErrorReason::QuotaExceeded,
+            (Invalid, "transactions are nested more than 4 levels deep") => ErrorReason::TooDeep,
+            (Invalid, "the transaction writes one key twice, or writes it and deletes a range that holds it") => {
+                ErrorReason::DuplicateKey
+            }
+            (Permission, text) if text.ends_with("ask an administrator for a new certificate") => ErrorReason::Revoked,
+            _ => ErrorReason::Unspecified,
+        }
     }
 }

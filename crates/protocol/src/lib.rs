@@ -20,7 +20,6 @@ pub mod session;
 pub mod settings;
 pub mod sharing;
 
-pub use error_reason::ErrorReason;
 pub use peer::reception::{PeerResponse, Reception};
 pub use peer::{InboundPermit, PeerSet, Verdict};
 pub use request::call_error::CallError;

@@ -32,13 +32,14 @@ impl MaintenanceRequest {
     /// # Errors
     /// Returns the response to a request that is invalid, too large or unknown.
     pub fn decode(body: Bytes) -> Result<MaintenanceRequest, Box<Error>> {
-        let invalid = |cause| refusal(ErrorCode::Invalid, format!("the request cannot be decoded: {cause}"));
+        let invalid =
+            |cause| Box::new(Error::new(ErrorCode::Invalid, format!("the request cannot be decoded: {cause}")));
         let field = if body.is_empty() { 0 } else { decode_key(&mut &body[..]).map_err(invalid)?.0 };
         let request = match field {
             100..200 => Some(MaintenanceRequest::Control(body)),
             1..100 | 200..300 if body.len() > REQUEST_BYTES_MAX => {
                 let text = format!("this maintenance request can have at most {REQUEST_BYTES_MAX} bytes");
-                return Err(refusal(ErrorCode::TooLarge, text));
+                return Err(Box::new(Error::new(ErrorCode::TooLarge, text)));
             }
             1..100 => {
                 let request = admin::Request::decode(body).map_err(invalid)?;
@@ -55,11 +56,7 @@ impl MaintenanceRequest {
 #[must_use]
 pub fn unsupported() -> Box<Error> {
     let text = "this node does not support the request, because the client is newer than the node";
-    refusal(ErrorCode::Unsupported, text.to_owned())
-}
-
-fn refusal(code: ErrorCode, message: String) -> Box<Error> {
-    Box::new(Error { code: code.into(), message, ..Error::default() })
+    Box::new(Error::new(ErrorCode::Unsupported, text))
 }
 
 const ENTRY_KINDS: [(u32, EntryKind); 3] = [(1, EntryKind::Command), (2, EntryKind::Noop), (3, EntryKind::Membership)];

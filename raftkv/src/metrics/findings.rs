@@ -35,6 +35,9 @@ impl Findings {
 
     /// Records a failure to read the state.
     pub(crate) fn record(&self, error: StateError) {
+        if matches!(&error, StateError::Engine(cause) if cause.is_out_of_descriptors()) {
+            return;
+        }
         if !state_is_damaged(&error) {
             return self.record_read_error(error.to_string());
         }
@@ -53,10 +56,6 @@ impl Findings {
     }
 
     pub(crate) fn record_read_error(&self, error: String) {
-        // That error says nothing about the disk. RocksDB reports it only as text.
-        if error.contains("Too many open files") {
-            return;
-        }
         let mut found = self.lock();
         if found.read_error.is_none() {
             tracing::error!(error, "a read from the disk has failed; check the disk and the kernel's log");

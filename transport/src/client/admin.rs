@@ -34,9 +34,8 @@ pub(crate) fn broken(cause: impl ToString) -> AdminError {
 
 /// Returns the reply of a service that does not support maintenance requests.
 pub(crate) fn unsupported() -> AdminReply {
-    let (code, message) =
-        (wire::ErrorCode::Unsupported.into(), "this node does not accept maintenance requests".to_owned());
-    Box::pin(std::future::ready(Err(Box::new(wire::Error { code, message, ..wire::Error::default() }))))
+    let error = wire::Error::new(wire::ErrorCode::Unsupported, "this node does not accept maintenance requests");
+    Box::pin(std::future::ready(Err(Box::new(error))))
 }
 
 /// Sends a request as the last frame of a stream, and reads its reply.

@@ -26,7 +26,7 @@ pub enum RefusalCode {
     WrongRole,
     /// The node is not the node that was dialled, or it is not a member.
     WrongNode,
-    /// The certificate has no readable identity.
+    /// The certificate has no readable identity, or was revoked.
     NoIdentity,
     /// Cluster-wide settings differ.
     SettingsDiffer,
@@ -215,6 +215,12 @@ impl ConnectError {
             | ConnectError::TimedOut { .. }
             | ConnectError::Protocol { .. } => false,
         }
+    }
+
+    /// Returns whether either side has found a certificate to be expired or not valid yet.
+    #[must_use]
+    pub fn is_outside_validity(&self) -> bool {
+        matches!(self, ConnectError::Tls { alert: alert::CERTIFICATE_EXPIRED, .. })
     }
 
     pub(crate) fn socket(address: &str, error: &io::Error) -> ConnectError {

@@ -71,13 +71,13 @@ pub(crate) enum Predecessor {
 pub(crate) fn prefix_of(name: &Bytes) -> Result<Bytes, Error> {
     if name.is_empty() {
         let cause = "the name of a lock or election is empty".to_owned();
-        return Err(Error::Invalid { endpoint: String::new(), cause });
+        return Err(Error::Invalid { endpoint: String::new(), cause, reason: None });
     }
     if name.windows(SEPARATOR.len()).any(|part| part == SEPARATOR) {
         let cause = "the name of a lock or election must not contain \"/@\", which is reserved for the keys of its \
              queue"
             .to_owned();
-        return Err(Error::Invalid { endpoint: String::new(), cause });
+        return Err(Error::Invalid { endpoint: String::new(), cause, reason: None });
     }
     let mut prefix = BytesMut::from(name.as_ref());
     prefix.extend_from_slice(SEPARATOR);

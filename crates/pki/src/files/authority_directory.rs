@@ -168,7 +168,8 @@ fn retired_name(authority: &Certificate) -> String {
 
 fn read(folder: &Path, certificate: &str, key: &str) -> Result<Authority, NodeDirectoryError> {
     let text = |name| {
-        let bytes = super::small_file::read(folder.join(name)).map_err(failed("read", folder.join(name)));
+        let path = folder.join(name);
+        let bytes = super::small_file::read(&path).map_err(|source| NodeDirectoryError::Unreadable { path, source });
         bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
     };
     Authority::load(&text(certificate)?, &text(key)?).map_err(|cause| unusable(folder, &cause))

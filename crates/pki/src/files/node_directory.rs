@@ -24,7 +24,15 @@ pub struct NodeConfig {
 /// Why a node's directory was not written. Nothing is left behind.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeDirectoryError {
-    /// A file could not be read or written.
+    /// A file of the authority could not be read.
+    #[error("cannot read {}: {source}", path.display())]
+    Unreadable {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
+    /// A file could not be written.
     #[error("cannot {operation} {}: {source}", path.display())]
     Io {
         /// The action that failed.
@@ -58,6 +66,9 @@ pub enum NodeDirectoryError {
         /// The cluster of the nodes.
         expected: String,
     },
+    /// The name of the user cannot be part of a certificate.
+    #[error(transparent)]
+    UserName(crate::IdentityError),
     /// A file's path leads out of the directory.
     #[error("the node sent the file path {path:?}, which leads outside the output directory")]
     Path {
@@ -107,11 +118,7 @@ impl CertificateAuthority {
     /// # Errors
     /// See [`NodeDirectoryError`].
     pub fn write_client_directory(&self, out: &Path, name: &str) -> Result<(), NodeDirectoryError> {
-        Identity::client(self.0.current().cluster().clone(), name).map_err(|cause| NodeDirectoryError::Io {
-            operation: "issue a certificate in",
-            path: out.to_owned(),
-            source: io::Error::new(io::ErrorKind::InvalidInput, cause),
-        })?;
+        Identity::client(self.0.current().cluster().clone(), name).map_err(NodeDirectoryError::UserName)?;
         check_absent(out)?;
         let error = |source| NodeDirectoryError::Io { operation: "create", path: out.to_owned(), source };
         let directory = NewDirectory::begin(out).map_err(error)?;

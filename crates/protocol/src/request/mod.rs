@@ -173,14 +173,7 @@ impl Response {
     /// Creates an error with only a code and a message.
     #[must_use]
     pub fn error(code: wire::ErrorCode, message: impl Into<String>) -> Response {
-        Response::Error(wire::Error {
-            code: code.into(),
-            message: message.into(),
-            leader: None,
-            limit: 0,
-            keys_limit: None,
-            compacted: None,
-        })
+        Response::Error(wire::Error::new(code, message))
     }
 }
 

@@ -7,7 +7,7 @@ mod catalog;
 mod quotas;
 
 pub use catalog::Setting;
-pub use quotas::{QUOTA_SUBJECT_BYTES_MAX, QUOTAS_MAX, is_quota_exceeded};
+pub use quotas::{QUOTA_SUBJECT_BYTES_MAX, QUOTAS_MAX};
 
 use crate::proto::operations::{SettingValue, Settings};
 use serde_json::{Value, json};

@@ -1,15 +1,13 @@
 //! The kinds of quotas, and how people read them (`docs/operations/quotas.md`).
 
 use crate::formats::{human_bytes, quoted};
-use crate::proto::client::{Error, ErrorCode};
+use crate::proto::client::{Error, ErrorCode, ErrorReason};
 use crate::proto::control::QuotaKind;
 
 /// The maximum number of quotas in a cluster.
 pub const QUOTAS_MAX: usize = 1024;
 /// The maximum length of a quota's prefix or user name.
 pub const QUOTA_SUBJECT_BYTES_MAX: usize = 1024;
-/// Every message about an exceeded quota begins with these words.
-const EXCEEDED: &str = "quota exceeded: ";
 
 impl QuotaKind {
     /// Returns the name in the options and the output of `raftkv-cli quota`.
@@ -59,16 +57,8 @@ impl QuotaKind {
             }
         };
         let is_transient = matches!(self, QuotaKind::Rate | QuotaKind::Connections);
-        Box::new(Error {
-            code: if is_transient { ErrorCode::Unavailable } else { ErrorCode::TooMany }.into(),
-            message: format!("{EXCEEDED}{cause}; {remedy}, or raise the quota with `raftkv-cli quota set`"),
-            ..Error::default()
-        })
+        let code = if is_transient { ErrorCode::Unavailable } else { ErrorCode::TooMany };
+        let message = format!("quota exceeded: {cause}; {remedy}, or raise the quota with `raftkv-cli quota set`");
+        Box::new(Error::new(code, message).because(ErrorReason::QuotaExceeded))
     }
-}
-
-/// Whether an error comes from [`QuotaKind::exceeded`].
-#[must_use]
-pub fn is_quota_exceeded(error: &Error) -> bool {
-    error.message.starts_with(EXCEEDED)
 }

@@ -63,9 +63,7 @@ impl<H: GateHost> Gate<H> {
             return Err(self.check(caller, row, keys).err().filter(|it| *it != Refusal::Recovering).unwrap_or(behind));
         }
         // The connection was accepted by an earlier state, and may not have been closed yet.
-        self.host()
-            .revocation(caller)
-            .map_or_else(|| self.check(caller, row, keys), |why| Err(Refusal::Unauthenticated(why)))
+        self.host().revocation(caller).map_or_else(|| self.check(caller, row, keys), |why| Err(Refusal::Revoked(why)))
     }
 
     /// Whether even a recovered state should ask the leader first. Only this node checks the credential of a write

@@ -3,9 +3,8 @@
 use super::requests::{Refused, error};
 use crate::cluster::members::Standing;
 use crate::consensus::driver::WriteRefusal;
-use protocol::proto::client::{self as wire, ErrorCode};
-use protocol::settings::is_quota_exceeded;
-use protocol::{ErrorReason, Response};
+use protocol::Response;
+use protocol::proto::client::{self as wire, ErrorCode, ErrorReason};
 use storage::payload::TransactionError;
 
 /// Why a request has no result. Nothing has happened, unless the [code](Refusal::code) is `OutcomeUnknown`
@@ -15,6 +14,9 @@ pub enum Refusal {
     /// The credential is not valid.
     #[error("{0}")]
     Unauthenticated(String),
+    /// The certificate of the connection was revoked.
+    #[error("{0}")]
+    Revoked(String),
     /// The request needs a credential, and has none.
     #[error(
         "this request needs a client certificate (curl --cert $RAFTKV_CERT --key $RAFTKV_KEY) or a token from \
@@ -72,19 +74,22 @@ impl Refusal {
         Refusal::Coded(error(code, message))
     }
 
-    /// Decodes a response from another process. The protocol carries some reasons only as text.
+    /// Decodes a response from another process.
     ///
     /// # Errors
     /// When the response is an error.
     pub fn decode(response: Response) -> Result<Response, Refusal> {
         let Response::Error(error) = response else { return Ok(response) };
-        Err(match ErrorReason::of(&error) {
-            Some(ErrorReason::Overloaded) => Refusal::Overloaded,
-            Some(ErrorReason::Stopping) => Refusal::Stopping,
-            Some(ErrorReason::DuplicateKey) => Refusal::Transaction(TransactionError::WritesTwice),
-            Some(ErrorReason::TooDeep) => Refusal::Transaction(TransactionError::TooDeep),
-            None if is_quota_exceeded(&error) => Refusal::Quota(Box::new(error)),
-            Some(_) | None => Refusal::Coded(Box::new(error)),
+        Err(match error.received_reason() {
+            ErrorReason::Overloaded => Refusal::Overloaded,
+            ErrorReason::Stopping => Refusal::Stopping,
+            ErrorReason::DuplicateKey => Refusal::Transaction(TransactionError::WritesTwice),
+            ErrorReason::TooDeep => Refusal::Transaction(TransactionError::TooDeep),
+            ErrorReason::QuotaExceeded => Refusal::Quota(Box::new(error.because(ErrorReason::QuotaExceeded))),
+            // A revocation concerns the member that has forwarded the request, not its client.
+            ErrorReason::Unspecified | ErrorReason::Abandoned | ErrorReason::Unconfirmed | ErrorReason::Revoked => {
+                Refusal::Coded(Box::new(error))
+            }
         })
     }
 
@@ -92,9 +97,11 @@ impl Refusal {
     #[must_use]
     pub fn code(&self) -> ErrorCode {
         match self {
-            Self::Unauthenticated(_) | Self::NoCredential | Self::InvalidLogin | Self::Forbidden(_) => {
-                ErrorCode::Permission
-            }
+            Self::Unauthenticated(_)
+            | Self::Revoked(_)
+            | Self::NoCredential
+            | Self::InvalidLogin
+            | Self::Forbidden(_) => ErrorCode::Permission,
             Self::Recovering | Self::Behind | Self::Unfit | Self::Busy(_) | Self::Overloaded | Self::Stopping => {
                 ErrorCode::Unavailable
             }
@@ -126,8 +133,18 @@ impl Refusal {
 
     /// Converts the refusal for the native protocol.
     #[must_use]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the codes of the other refusals are enough")]
     pub fn into_wire(self) -> Refused {
-        if let Self::Quota(error) | Self::Coded(error) = self { error } else { error(self.code(), self.to_string()) }
+        let reason = match self {
+            Self::Quota(error) | Self::Coded(error) => return error,
+            Self::Overloaded => ErrorReason::Overloaded,
+            Self::Stopping => ErrorReason::Stopping,
+            Self::Transaction(TransactionError::WritesTwice) => ErrorReason::DuplicateKey,
+            Self::Transaction(TransactionError::TooDeep) => ErrorReason::TooDeep,
+            Self::Revoked(_) => ErrorReason::Revoked,
+            _ => ErrorReason::Unspecified,
+        };
+        Box::new(wire::Error::new(self.code(), self.to_string()).because(reason))
     }
 }
 
@@ -140,5 +157,40 @@ impl From<Refused> for Refusal {
 impl From<Refusal> for Response {
     fn from(refusal: Refusal) -> Response {
         Response::Error(*refusal.into_wire())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use pki::revocation::ASK_FOR_CERTIFICATE;
+    use protocol::proto::control::QuotaKind;
+
+    fn errors() -> [(wire::Error, ErrorReason); 8] {
+        let wire = |refusal: Refusal| *refusal.into_wire();
+        [
+            (wire(Refusal::Overloaded), ErrorReason::Overloaded),
+            (wire(Refusal::Stopping), ErrorReason::Stopping),
+            (wire(Refusal::Transaction(TransactionError::WritesTwice)), ErrorReason::DuplicateKey),
+            (wire(Refusal::Transaction(TransactionError::TooDeep)), ErrorReason::TooDeep),
+            (wire(Refusal::Revoked(format!("it was revoked; {ASK_FOR_CERTIFICATE}"))), ErrorReason::Revoked),
+            (*QuotaKind::Keys.exceeded(b"a/", 2), ErrorReason::QuotaExceeded),
+            (*QuotaKind::Rate.exceeded(b"ann", 2), ErrorReason::QuotaExceeded),
+            (wire::Error::unconfirmed("it is late"), ErrorReason::Unconfirmed),
+        ]
+    }
+
+    #[test]
+    fn a_reason_is_understood_whatever_the_message_says() {
+        for (error, reason) in errors() {
+            assert_eq!(wire::Error { message: "in other words".into(), ..error }.received_reason(), reason);
+        }
+    }
+
+    #[test]
+    fn the_messages_are_those_that_version_0_3_0_sends_and_compares() {
+        for (error, reason) in errors() {
+            assert_eq!(error.because(ErrorReason::Unspecified).received_reason(), reason);
+        }
     }
 }

@@ -103,7 +103,7 @@ fn a_certificate_that_was_revoked_at_another_member_is_seen() {
         let node = Node::new();
         node.script().is_revocation_committed = true;
         let refusal = node.enter(user("admin", api), operation).err();
-        assert_eq!(refusal, Some(Refusal::Unauthenticated("revoked".to_owned())), "{operation:?} {api:?}");
+        assert_eq!(refusal, Some(Refusal::Revoked("revoked".to_owned())), "{operation:?} {api:?}");
     }
 }
 

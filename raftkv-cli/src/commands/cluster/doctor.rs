@@ -4,7 +4,7 @@ use super::status::terminal::{Screen, print_verdict};
 use super::status::{self, verdict};
 use crate::connection::connect;
 use crate::connection::globals::{Format, Globals};
-use crate::failure::{Code, Failure, concise};
+use crate::failure::{Code, Failure};
 use crate::output::{Output, print_stderr, printable, table, write_table};
 use clap::Args;
 use client::{Client, Error, MemberStatus};
@@ -93,7 +93,7 @@ pub(crate) async fn run(arguments: &DoctorArguments, globals: &Globals) -> Resul
             })),
             // The verdict or a fault already says that the node does not respond.
             Err(_) if is_for_person && line.status.is_err() => {}
-            Err(error) => notes.push(format!("the links from {from} were not tested: {}", concise(&error))),
+            Err(error) => notes.push(format!("the links from {from} were not tested: {error}")),
         }
     }
     let faults: Vec<String> = links.iter().flat_map(Tested::describe_faults).collect();

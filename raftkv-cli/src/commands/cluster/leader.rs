@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn whoever_does_not_know_what_became_of_a_transfer_looks_at_the_leader() {
-        let error = Error::OutcomeUnknown { endpoint: "h:1".into(), cause: "the connection broke".into() };
+        let error = crate::failure::tests::coded(protocol::proto::client::ErrorCode::OutcomeUnknown);
         let failure = transfer_failure(error);
         assert_eq!(failure.code, Code::OutcomeUnknown);
         assert_eq!(failure.next.as_deref(), Some("raftkv-cli leader show, to see which node is the leader"));

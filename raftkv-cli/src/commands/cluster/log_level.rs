@@ -3,7 +3,7 @@
 use crate::commands::cluster::member::find;
 use crate::connection::connect;
 use crate::connection::globals::{Format, Globals};
-use crate::failure::{Failure, concise};
+use crate::failure::Failure;
 use crate::output::{Output, print_stderr, table, write_table};
 use clap::Args;
 use client::{Error, Member};
@@ -62,7 +62,7 @@ pub(crate) async fn run(arguments: LogLevelArguments, globals: &Globals) -> Resu
             Ok(level) => levels.push((member, level)),
             Err(Error::Invalid { cause, .. }) => return Err(Failure::usage(cause)),
             Err(error) if failure.is_none() => failure = Some(error),
-            Err(error) => print_stderr(&format!("warning: {}: {}", member.name, concise(&error))),
+            Err(error) => print_stderr(&format!("warning: {}: {error}", member.name)),
         }
     }
     if !levels.is_empty() {

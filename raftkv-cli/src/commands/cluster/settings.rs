@@ -135,7 +135,7 @@ fn value_of(settings: &Settings, setting: Setting) -> Result<SettingValue, Failu
 }
 
 fn explain(error: Error) -> Failure {
-    if let Error::Invalid { endpoint, cause } = error {
+    if let Error::Invalid { endpoint, cause, .. } = error {
         return Failure::usage(cause).at(endpoint).with_next("raftkv-cli settings list, to see the current values");
     }
     error.into()

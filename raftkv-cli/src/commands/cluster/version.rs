@@ -3,7 +3,7 @@
 use crate::connection::connect;
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
-use crate::failure::{Failure, concise};
+use crate::failure::Failure;
 use crate::output::Output;
 use client::MemberStatus;
 use serde_json::json;
@@ -27,8 +27,8 @@ pub(crate) async fn run(globals: &Globals) -> Result<(), Failure> {
         return output.finish();
     }
     let lines = connect::client(globals)?.cluster_status().await?;
-    let is_terminal = output.is_terminal();
-    output.write(|out| lines.iter().try_for_each(|line| print(out, line, is_json, is_terminal)))?;
+
+    output.write(|out| lines.iter().try_for_each(|line| print(out, line, is_json)))?;
     output.finish()?;
     require_response(&lines)
 }
@@ -44,7 +44,7 @@ fn require_response(lines: &[MemberStatus]) -> Result<(), Failure> {
     }
 }
 
-fn print(out: &mut dyn Write, line: &MemberStatus, is_json: bool, is_terminal: bool) -> io::Result<()> {
+fn print(out: &mut dyn Write, line: &MemberStatus, is_json: bool) -> io::Result<()> {
     let name = line.member.as_ref().map(|member| member.name.as_str());
     let version = line.status.as_ref().map(|status| status.version.as_str());
     if is_json {
@@ -55,7 +55,6 @@ fn print(out: &mut dyn Write, line: &MemberStatus, is_json: bool, is_terminal: b
     let name = name.unwrap_or("-");
     match version {
         Ok(version) => writeln!(out, "raftkv {version} {name} {}", line.address),
-        Err(error) if is_terminal => writeln!(out, "raftkv ? {name} {} {}", line.address, concise(error)),
         Err(error) => writeln!(out, "raftkv ? {name} {} {error}", line.address),
     }
 }
@@ -63,11 +62,10 @@ fn print(out: &mut dyn Write, line: &MemberStatus, is_json: bool, is_terminal: b
 #[cfg(test)]
 mod tests {
     use super::*;
-    use client::Error;
 
     #[test]
     fn without_any_answer_it_ends_with_5() {
-        let error = Error::Unavailable { endpoint: "n1:1".into(), cause: "unreachable".into() };
+        let error = crate::failure::tests::unreachable("n1:1");
         let line = MemberStatus { member: None, address: "n1:1".into(), status: Err(error) };
         let failure = require_response(&[line.clone(), line]).unwrap_err();
         assert_eq!((failure.code.number(), failure.endpoint.as_deref()), (5, Some("n1:1")));
@@ -76,13 +74,13 @@ mod tests {
 
     #[test]
     fn a_node_that_does_not_answer_has_a_line_too() {
-        let error = Error::Unavailable { endpoint: "n1:1".into(), cause: "unreachable".into() };
+        let error = crate::failure::tests::unreachable("n1:1");
         let line = MemberStatus { member: None, address: "n1:1".into(), status: Err(error) };
         let mut out = Vec::new();
-        print(&mut out, &line, false, false).unwrap();
-        assert_eq!(out, b"raftkv ? - n1:1 unavailable: unreachable\n");
+        print(&mut out, &line, false).unwrap();
+        assert_eq!(out, b"raftkv ? - n1:1 unreachable: gone\n");
         let mut out = Vec::new();
-        print(&mut out, &line, true, false).unwrap();
+        print(&mut out, &line, true).unwrap();
         let object: serde_json::Value = serde_json::from_slice(&out).unwrap();
         assert!(object["version"].is_null() && object["error"].is_string(), "{object}");
     }

@@ -3,7 +3,7 @@
 use crate::connection::connect;
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
-use crate::failure::{Code, Failure, concise};
+use crate::failure::{Code, Failure};
 use crate::options::bytes_of;
 use crate::options::{self};
 use crate::output::{Output, print_stderr, printable};
@@ -103,9 +103,8 @@ async fn campaign(client: &Client, arguments: &ElectArguments, globals: &Globals
             Ok(_) | Err(Error::LeaseUnknown { .. }) => {}
             Err(error) => {
                 print_stderr(&format!(
-                    "the leadership could not be released, and will expire within {:?}: {}",
-                    arguments.ttl,
-                    concise(&error)
+                    "the leadership could not be released, and will expire within {:?}: {error}",
+                    arguments.ttl
                 ));
             }
         }

@@ -3,7 +3,7 @@
 use crate::connection::connect;
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
-use crate::failure::{Code, Failure, concise};
+use crate::failure::{Code, Failure};
 use crate::options::bytes_of;
 use crate::options::{self};
 use crate::output::{Output, print_stderr, printable};
@@ -126,9 +126,8 @@ pub(crate) async fn run(arguments: LockArguments, globals: &Globals) -> Result<(
             Ok(_) | Err(Error::LeaseUnknown { .. }) => {}
             Err(error) => {
                 print_stderr(&format!(
-                    "the lock could not be released, and will expire within {:?}: {}",
-                    arguments.ttl,
-                    concise(&error)
+                    "the lock could not be released, and will expire within {:?}: {error}",
+                    arguments.ttl
                 ));
             }
         }

@@ -1,7 +1,7 @@
 //! `compact --purge`: has every member remove the compacted values from its files.
 
 use crate::connection::connect::all_members;
-use crate::failure::{Code, Failure, concise};
+use crate::failure::{Code, Failure};
 use crate::output::{print_stderr, printable};
 use client::{Client, Error, Member};
 use futures_util::future::join_all;
@@ -122,7 +122,7 @@ impl Progress {
     fn describe(&self) -> String {
         let state = match &self.last {
             Ok(purge) => purge.obstacle.clone().unwrap_or(purge.activity.clone()),
-            Err(error) => format!("cannot be reached at {}: {}", self.member.client_address, concise(error)),
+            Err(error) => format!("cannot be reached at {}: {error}", self.member.client_address),
         };
         printable(format!("{}: {state}", self.member.name).as_bytes(), usize::MAX)
     }

@@ -100,6 +100,7 @@ fn step_failure(error: Error, deleted: u64) -> Failure {
 mod tests {
     use super::*;
     use crate::failure::Code;
+    use protocol::proto::client as wire;
     use std::cell::RefCell;
     use std::collections::BTreeMap;
 
@@ -145,7 +146,7 @@ mod tests {
 
         async fn delete(&self, range: Range) -> Result<DeleteOutcome, Error> {
             if self.steps.borrow().len() >= self.fails_after {
-                return Err(Error::OutcomeUnknown { endpoint: "n1:1".into(), cause: "the connection broke".into() });
+                return Err(crate::failure::tests::coded(wire::ErrorCode::OutcomeUnknown));
             }
             let inside = self.inside(&range);
             let deleted = inside.len() as u64;
@@ -153,13 +154,9 @@ mod tests {
             if !is_single
                 && (deleted > self.keys_max || inside.iter().map(|(_, size)| size).sum::<u64>() > self.bytes_max)
             {
-                let (keys_max, bytes_max) = (self.keys_max, self.bytes_max);
-                return Err(Error::RangeTooLarge {
-                    endpoint: "n1:1".into(),
-                    cause: String::new(),
-                    keys_max,
-                    bytes_max,
-                });
+                let error = wire::Error::new(wire::ErrorCode::TooLarge, "");
+                let error = wire::Error { keys_limit: Some(self.keys_max), limit: self.bytes_max, ..error };
+                return Err(crate::failure::tests::refused(error));
             }
             self.keys.borrow_mut().retain(|key, _| !inside.iter().any(|(gone, _)| gone == key));
             self.steps.borrow_mut().push(deleted);

@@ -12,7 +12,6 @@ use crate::process::source::Source;
 use bytes::Bytes;
 use clap::Args;
 use client::{Error, KeyValue, Level, OperationOutcome, Transaction, TransactionOutcome};
-use protocol::ErrorReason;
 use protocol::formats::{Parts, asked_parts, branch, outcome_json};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -152,7 +151,7 @@ pub(crate) async fn run(arguments: TxnArguments, globals: &Globals) -> Result<()
 /// Adds the next step to a transaction's error. An invalid transaction must be corrected in its
 /// source.
 fn failure(error: Error) -> Failure {
-    let next = if error.reason() == Some(ErrorReason::DuplicateKey) {
+    let next = if error.reason() == Some(client::Reason::DuplicateKey) {
         "write each key only once, because all writes of a transaction share one revision, or use two transactions"
     } else if matches!(error, Error::Invalid { .. }) {
         "correct the transaction; raftkv-cli txn --help describes the syntax"

@@ -104,7 +104,7 @@ pub(super) fn outcome_unknown() -> Status {
 /// keeps its own message.
 pub(crate) fn status_of(refusal: Refusal) -> Status {
     match refusal {
-        Refusal::Unauthenticated(why) => Status::unauthenticated(why),
+        Refusal::Unauthenticated(why) | Refusal::Revoked(why) => Status::unauthenticated(why),
         Refusal::NoCredential => user_empty(),
         Refusal::InvalidLogin => invalid_auth_token(),
         Refusal::Forbidden(why) => Status::permission_denied(why),

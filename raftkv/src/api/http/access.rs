@@ -216,7 +216,7 @@ impl HttpApi {
             return Err(Refusal::Forbidden(why));
         }
         let excess = connection.excess.clone().map(Refusal::Busy);
-        excess.or(connection.revoked.clone().map(Refusal::Unauthenticated)).map_or(Ok(()), Err)
+        excess.or(connection.revoked.clone().map(Refusal::Revoked)).map_or(Ok(()), Err)
     }
 
     /// Returns the user that the client's certificate names.

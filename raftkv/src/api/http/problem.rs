@@ -93,7 +93,7 @@ impl From<Refusal> for Problem {
         let leader = leader.map(|leader| Leader { name: leader.name, client_address: leader.client_address });
         let detail = refusal.to_string();
         match (&refusal, refusal.code()) {
-            (Refusal::Unauthenticated(_) | Refusal::NoCredential | Refusal::InvalidLogin, _) => {
+            (Refusal::Unauthenticated(_) | Refusal::Revoked(_) | Refusal::NoCredential | Refusal::InvalidLogin, _) => {
                 Problem::new(StatusCode::UNAUTHORIZED, "permission", detail)
             }
             (Refusal::ResponseLost, _) => Problem::new(StatusCode::GATEWAY_TIMEOUT, "answer_lost", detail),

@@ -10,7 +10,6 @@ use super::node::NodeArguments;
 use super::{Failure, runtime, start, tell};
 use addresses::MemberAddresses;
 use anyhow::{Context, anyhow};
-use client::ConnectionCause;
 use client::admin::invitation::Invitation;
 use former_member::{FormerMember, check_no_data};
 use pki::{NewDirectory, NewFolder, PrivateKey};
@@ -156,7 +155,7 @@ fn enrol(arguments: &Arguments, invitation: &Invitation) -> Result<(), Failure> 
         if error.is_permission() {
             undo();
         }
-        if ConnectionCause::of(&error) == Some(ConnectionCause::NoNodeResponds) {
+        if error.reason() == Some(client::Reason::Unreachable) {
             return anyhow!("{error}\n{}", members.advice());
         }
         anyhow::Error::from(error)

@@ -13,7 +13,6 @@ use rustix::io::Errno;
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::fs::{self, File};
-use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -97,7 +96,7 @@ impl FileCheck {
             self.metrics.vitals.read.during(|| File::open(table)?.read_at(&mut [0], rand::random_range(0..=*bytes)));
         self.metrics.vitals.read_times.record(began);
         if let Err(error) = read
-            && error.kind() != ErrorKind::NotFound
+            && !matches!(Errno::from_io_error(&error), Some(Errno::NOENT | Errno::MFILE | Errno::NFILE))
         {
             self.findings.record_read_error(format!("{}: {error}", table.display()));
         }

@@ -225,6 +225,12 @@ impl EngineError {
         }
     }
 
+    /// Whether too many files are open, which says nothing about the disk. RocksDB reports that only as text.
+    #[must_use]
+    pub fn is_out_of_descriptors(&self) -> bool {
+        matches!(self, EngineError::Rocks { source, .. } if source.as_ref().contains("Too many open files"))
+    }
+
     /// Whether data on disk is damaged, as opposed to a disk that fails or is full.
     #[must_use]
     pub fn is_corruption(&self) -> bool {

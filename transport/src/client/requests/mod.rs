@@ -120,7 +120,7 @@ impl ConnectionShared {
     /// that node may be forwarding a request, whose client should try another member.
     fn removed(&self) -> wire::Error {
         let text = format!("{} was removed from the cluster, and its certificate is refused", self.client);
-        stream_error(ErrorCode::Unavailable, text)
+        wire::Error::new(ErrorCode::Unavailable, text)
     }
 
     /// Subtracts the bytes of replies that are no longer waiting to be written.
@@ -200,10 +200,6 @@ pub(crate) async fn serve_connection(listener: Arc<ListenerShared>, greeted: Gre
     }
 }
 
-fn stream_error(code: ErrorCode, message: String) -> wire::Error {
-    wire::Error { code: code.into(), message, ..wire::Error::default() }
-}
-
 type FirstEnvelope = Result<Option<Envelope>, FrameError>;
 
 async fn serve_requests(
@@ -254,7 +250,7 @@ async fn serve_requests(
     }
     if let Some(reason) = drained {
         let mut out = BytesMut::new();
-        put_frame(&mut out, kind::ERROR, DRAINED, &stream_error(ErrorCode::Unavailable, reason.to_owned()));
+        put_frame(&mut out, kind::ERROR, DRAINED, &wire::Error::new(ErrorCode::Unavailable, reason.to_owned()));
         // Fails if the client has disconnected, and then nobody waits for the error.
         let _written = send.write_chunk(out.freeze()).await;
     }
@@ -384,10 +380,8 @@ fn too_large(length: u64, shared: &ConnectionShared) -> Response {
             "the request has {length} bytes, but the limit is {limit}, which allows for keys of up to {key} bytes \
              and values of up to {value} bytes"
         ),
-        leader: None,
         limit: value as u64,
-        keys_limit: None,
-        compacted: None,
+        ..wire::Error::default()
     })
 }
 
@@ -476,7 +470,7 @@ fn check_counts(listener: &ListenerShared, frame: &Frame) -> Result<(), Box<wire
         return Ok(());
     }
     let text = format!("the request has a list of {elements} elements; at most {LIST_ELEMENTS_MAX} are allowed");
-    Err(Box::new(stream_error(ErrorCode::TooLarge, text)))
+    Err(Box::new(wire::Error::new(ErrorCode::TooLarge, text)))
 }
 
 /// Unpacks a request that a member forwards, and returns it with its user and its caller.
@@ -618,7 +612,7 @@ impl Drop for Responder {
                     (ErrorCode::OutcomeUnknown, "the node gave up on the write; it may or may not be applied")
                 }
             };
-            self.put(Response::error(code, text), None);
+            self.put(Response::Error(wire::Error::new(code, text).because(wire::ErrorReason::Abandoned)), None);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The streams that carry a single request: a scan, a watch, a maintenance request or a relay.
 
-use super::{BODY_TIMEOUT, ConnectionShared, ScanResponder, serve_requests, stream_error};
+use super::{BODY_TIMEOUT, ConnectionShared, ScanResponder, serve_requests};
 use crate::client::admin;
 use crate::client::codec::kind;
 use crate::client::relay::{RELAYS_MAX, RELAYS_PER_CONNECTION_MAX, Target};
@@ -38,7 +38,7 @@ pub(super) async fn serve_stream(
         {
             let text = format!("the range request has {length} bytes, but the limit is {}", limits.range_bytes_max());
             let limit = limits.key_bytes_max as u64;
-            let error = wire::Error { limit, ..stream_error(ErrorCode::TooLarge, text) };
+            let error = wire::Error { limit, ..wire::Error::new(ErrorCode::TooLarge, text) };
             refuse_stream(send, request, error).await;
         }
         Ok(Some(envelope)) if envelope.kind == kind::SCAN => serve_scan(shared, send, reader, envelope).await,
@@ -58,7 +58,7 @@ async fn serve_admin(shared: Arc<ConnectionShared>, send: SendStream, mut reader
     let bytes_max = listener.service.size_limits().frame_bytes_max + admin::STEP_EXCESS_BYTES_MAX;
     if length > bytes_max {
         let text = format!("a maintenance request can have at most {bytes_max} bytes");
-        return refuse_stream(send, envelope.request, stream_error(ErrorCode::TooLarge, text)).await;
+        return refuse_stream(send, envelope.request, wire::Error::new(ErrorCode::TooLarge, text)).await;
     }
     let slot = shared.admin.clone().acquire_owned().await.expect("the semaphore is never closed");
     let is_large = length > REQUEST_BYTES_MAX;
@@ -97,7 +97,7 @@ async fn serve_scan(shared: Arc<ConnectionShared>, send: SendStream, mut reader:
         Err(cause) => {
             let text = format!("the scan request cannot be decoded: {cause}");
             // Fails if the client has disconnected, and then nobody waits for the error.
-            let _sent = responder.send_error(stream_error(ErrorCode::Invalid, text)).await;
+            let _sent = responder.send_error(wire::Error::new(ErrorCode::Invalid, text)).await;
         }
     }
 }
@@ -131,7 +131,7 @@ async fn serve_watch(shared: Arc<ConnectionShared>, send: SendStream, mut reader
             (ErrorCode::TooMany, text)
         }
     };
-    refuse_stream(send, envelope.request, stream_error(refused.0, refused.1)).await;
+    refuse_stream(send, envelope.request, wire::Error::new(refused.0, refused.1)).await;
 }
 
 async fn serve_relay(shared: &ConnectionShared, send: SendStream, mut reader: FrameReader, envelope: Envelope) {
@@ -153,7 +153,7 @@ async fn serve_relay(shared: &ConnectionShared, send: SendStream, mut reader: Fr
             Err(cause) => (ErrorCode::Unavailable, cause.to_string()),
         },
     };
-    refuse_stream(send, envelope.request, stream_error(code, text)).await;
+    refuse_stream(send, envelope.request, wire::Error::new(code, text)).await;
 }
 
 /// Responds to the only request of a stream with an error.

@@ -25,7 +25,7 @@ use crate::serving::requests::change_refused;
 use crate::serving::runtime::{Runtime, timeout};
 use crate::serving::service::{ServiceHost, read_failed};
 use futures_channel::oneshot;
-use protocol::proto::client::ErrorCode;
+use protocol::proto::client::{self as wire, ErrorCode};
 use raft::LogIndex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -117,8 +117,7 @@ async fn change_settings(auditor: &impl Auditor, edit: AuditEdit) -> Result<(), 
     auditor.host().submit(Input::ChangeAudit { edit: Box::new(edit), waiter });
     let report = changed.await.unwrap_or(Err(ChangeRefusal::Stopping));
     let report = report.map_err(|refusal| change_refused(&refusal, auditor.host().members()))?;
-    // Released clients retry only with this code, and newer clients recognize the text.
-    let unknown = |late| unavailable(format!("the outcome is unknown: {late}"));
+    let unknown = |late| Refusal::Coded(Box::new(wire::Error::unconfirmed(late)));
     wait_until_applied(auditor, report.index.unwrap_or_default()).await.map_err(unknown)
 }
 

@@ -6,6 +6,7 @@ use crate::consensus::driver::{
     ChangeRefusal, ChangeReport, ChangeRequest, ChangeWaiter, Input, MemberEdit, NewMember, Quorum, TransferRefusal,
     TransferWaiter,
 };
+use crate::serving::refusal::Refusal;
 use crate::serving::requests::{Refused, error, not_leader};
 use crate::serving::service::Answer;
 use protocol::Response;
@@ -107,9 +108,8 @@ pub fn change_refused(refusal: &ChangeRefusal, members: &Members) -> Refused {
     match refusal {
         ChangeRefusal::NotLeader { leader } => not_leader(*leader, &members.view().members),
         // These may succeed a moment later, so the client retries until its deadline.
-        ChangeRefusal::Busy(_) | ChangeRefusal::Lagging { .. } | ChangeRefusal::Stopping => {
-            error(ErrorCode::Unavailable, refusal.to_string())
-        }
+        ChangeRefusal::Busy(_) | ChangeRefusal::Lagging { .. } => error(ErrorCode::Unavailable, refusal.to_string()),
+        ChangeRefusal::Stopping => Refusal::Stopping.into_wire(),
         ChangeRefusal::Invalid(_) | ChangeRefusal::Unsafe { .. } => error(ErrorCode::Invalid, refusal.to_string()),
         ChangeRefusal::OutcomeUnknown => error(ErrorCode::OutcomeUnknown, refusal.to_string()),
     }
@@ -125,6 +125,7 @@ fn transfer_refused(refusal: &TransferRefusal, members: &Members) -> Refused {
         TransferRefusal::Silent { .. } | TransferRefusal::TimedOut { .. } | TransferRefusal::WentElsewhere { .. } => {
             error(ErrorCode::NotHandedOver, refusal.to_string())
         }
-        TransferRefusal::NoLeader | TransferRefusal::Stopping => error(ErrorCode::Unavailable, refusal.to_string()),
+        TransferRefusal::Stopping => Refusal::Stopping.into_wire(),
+        TransferRefusal::NoLeader => error(ErrorCode::Unavailable, refusal.to_string()),
     }
 }

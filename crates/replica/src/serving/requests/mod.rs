@@ -39,6 +39,7 @@ use crate::cluster::members::Standing;
 use crate::consensus::driver::{ReadRefusal, WriteRefusal};
 use crate::consensus::shared_state::SharedState;
 use crate::serving::access::Permissions;
+use crate::serving::refusal::Refusal;
 use bytes::Bytes;
 use protocol::Response;
 use protocol::proto::client as wire;
@@ -316,7 +317,7 @@ pub fn read_failed(cause: &ReadError) -> Refused {
 
 /// An error with only a code and a message.
 pub fn error(code: ErrorCode, message: impl Into<String>) -> Refused {
-    Box::new(wire::Error { code: code.into(), message: message.into(), ..wire::Error::default() })
+    Box::new(wire::Error::new(code, message))
 }
 
 fn too_large(what: &str, bytes: usize, limit: u64) -> Refused {
@@ -374,7 +375,8 @@ pub fn removed(own: NodeId) -> Refused {
 pub fn write_refused(refusal: &WriteRefusal, members: &BTreeMap<NodeId, wire::Member>) -> Refused {
     match refusal {
         WriteRefusal::NotLeader { leader } => not_leader(*leader, members),
-        WriteRefusal::Overloaded | WriteRefusal::Stopping => error(ErrorCode::Unavailable, refusal.to_string()),
+        WriteRefusal::Overloaded => Refusal::Overloaded.into_wire(),
+        WriteRefusal::Stopping => Refusal::Stopping.into_wire(),
         WriteRefusal::OverQuota { bytes_max, .. } => {
             Box::new(wire::Error { limit: *bytes_max, ..*error(ErrorCode::NoSpace, refusal.to_string()) })
         }
@@ -388,6 +390,7 @@ pub fn write_refused(refusal: &WriteRefusal, members: &BTreeMap<NodeId, wire::Me
 pub fn read_refused(refusal: ReadRefusal, members: &BTreeMap<NodeId, wire::Member>) -> Refused {
     match refusal {
         ReadRefusal::NotLeader { leader } => not_leader(leader, members),
-        ReadRefusal::Stopping | ReadRefusal::TooOld { .. } => error(ErrorCode::Unavailable, refusal.to_string()),
+        ReadRefusal::Stopping => Refusal::Stopping.into_wire(),
+        ReadRefusal::TooOld { .. } => error(ErrorCode::Unavailable, refusal.to_string()),
     }
 }

@@ -13,7 +13,7 @@ mod watch;
 use crate::connection::connect;
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
-use crate::failure::{Code, Failure, concise};
+use crate::failure::{Code, Failure};
 use crate::options::bytes_of;
 use crate::options::{self, duration_or_seconds};
 use crate::output::{self, Output};
@@ -173,7 +173,7 @@ pub(crate) async fn run(command: BenchCommand, globals: &Globals) -> Result<(), 
     match bench.last_error() {
         Some(error) if reports.iter().all(|report| report.operations == 0) => Err(error.into()),
         Some(error) => {
-            print_if_terminal(&format!("the last error: {} (endpoint {})", concise(&error), error.endpoint()));
+            print_if_terminal(&format!("the last error: {error} (endpoint {})", error.endpoint()));
             Ok(())
         }
         None => Ok(()),

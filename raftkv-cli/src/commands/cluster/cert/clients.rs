@@ -2,7 +2,7 @@
 
 use crate::connection::connect;
 use crate::connection::globals::{Format, Globals};
-use crate::failure::{Code, Failure, concise};
+use crate::failure::{Code, Failure};
 use crate::output::{Output, print_stderr, printable, table, write_table};
 use clap::Args;
 use client::{Client, Error};
@@ -128,7 +128,7 @@ async fn known(client: &Client) -> Result<ClientCertificates, Failure> {
     let (mut seen, mut known) = (BTreeMap::<(String, String), Seen>::new(), ClientCertificates::default());
     for reply in replies {
         let reply = reply.inspect_err(|error| {
-            print_stderr(&format!("the clients of {} are missing: {}", error.endpoint(), concise(&error)));
+            print_stderr(&format!("the clients of {} are missing: {error}", error.endpoint()));
         });
         let ClientCertificates { seen: of_node, revocations } = reply.unwrap_or_default();
         known.revocations.extend(revocations);

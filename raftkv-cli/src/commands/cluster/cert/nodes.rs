@@ -2,7 +2,7 @@
 
 use crate::connection::connect;
 use crate::connection::globals::Globals;
-use crate::failure::{Code, Failure, concise};
+use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
 use client::{Client, Credentials, Error, MemberStatus};
 use pki::{Authority, Certificate, LEAF_VALIDITY, Validity};
@@ -55,7 +55,7 @@ impl Nodes {
             let status = self.client.certificates_at(address).await.map_err(|error| {
                 Failure::new(
                     Code::Unsafe,
-                    format!("a rotation needs every member, and {name} cannot take part: {}", concise(&error)),
+                    format!("a rotation needs every member, and {name} cannot take part: {error}"),
                 )
                 .at(address)
                 .with_next(format!("start or upgrade that node, or remove it: raftkv-cli member remove {name}"))
@@ -83,7 +83,7 @@ impl Nodes {
             match self.client.apply_renewal(renewal, *id, address).await {
                 Ok(()) => print_stderr(&format!("{name} {done}")),
                 Err(error) => {
-                    print_stderr(&format!("{name}: {} (endpoint {address})", concise(&error)));
+                    print_stderr(&format!("{name}: {error} (endpoint {address})"));
                     failed.push(&**name);
                     is_certain &= error.is_certainly_not_applied();
                 }

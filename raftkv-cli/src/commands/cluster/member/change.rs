@@ -62,7 +62,7 @@ pub(super) async fn apply(
     }
     match outcome {
         Ok(change) => Ok(change),
-        Err(Error::Unsafe { endpoint, cause, change }) => {
+        Err(Error::Unsafe { endpoint, cause, change, .. }) => {
             show(&change, names, globals)?;
             let failure = Failure::new(Code::Unsafe, format!("refused as unsafe: {cause}")).at(endpoint);
             Err(failure.with_next("raftkv-cli status, to see which nodes do not respond"))

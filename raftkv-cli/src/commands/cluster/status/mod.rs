@@ -246,7 +246,7 @@ mod tests {
     }
 
     fn down() -> Result<Status, Error> {
-        Err(Error::Unavailable { endpoint: "n3:7420".into(), cause: "unreachable".into() })
+        Err(crate::failure::tests::unreachable("n3:7420"))
     }
 
     #[test]

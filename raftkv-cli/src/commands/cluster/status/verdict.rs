@@ -1,6 +1,6 @@
 //! Presents the verdict on a cluster's health, which [`protocol::health`] computes.
 
-use crate::failure::{Code, Failure, concise};
+use crate::failure::{Code, Failure};
 use crate::output::{printable, rough_duration};
 use client::{Client, MemberStatus};
 use protocol::formats::{date, unix_seconds};
@@ -69,7 +69,7 @@ pub(super) fn warnings(verdict: &Verdict, has_summary: bool) -> impl Iterator<It
 
 /// Describes a problem with its next step. Parts of the text come from the nodes.
 pub(crate) fn describe(problem: &Problem) -> String {
-    let message = printable(concise(&problem.message).as_bytes(), usize::MAX);
+    let message = printable(problem.message.as_bytes(), usize::MAX);
     problem.next.as_ref().map_or_else(|| message.clone(), |next| format!("{message}\n  try: {next}"))
 }
 

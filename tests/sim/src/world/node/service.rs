@@ -12,9 +12,7 @@ use crate::world::node::{Outbox, Pending, StateJob};
 use crate::world::{AtClient, Event, InProcess, World};
 use parking_lot::Mutex;
 use protocol::proto::client as wire;
-use protocol::settings::is_quota_exceeded;
-use protocol::sharing::Reservation;
-use protocol::sharing::{Ledger, Plan, Resource, Source};
+use protocol::sharing::{Ledger, Plan, Reservation, Resource, Source};
 use protocol::{Reception, Request, Response};
 use replica::cluster::members::{Members, Standing};
 use replica::cluster::removal;
@@ -108,7 +106,6 @@ impl SimServiceHost {
             gets_per_shortage: settings.gets_per_shortage,
             gets: AtomicU64::new(1),
         };
-
         let small = Capacity { transaction_delete_keys_max: 2, keys_with_ttl_max: 2 };
         let capacity = if settings.delete_keys_max < 10 { small } else { Capacity::UNLIMITED };
         let service = Service::new(settings.limits, capacity, Arc::new(service_host));
@@ -419,7 +416,7 @@ impl World {
             assert!(is_good, "node {}: a valid request was rejected: {ask:?}: {error:?}", node + 1);
             let frees_space =
                 matches!(ask, ClientRequest::Call(Request::Delete(_) | Request::Compact(_) | Request::LeaseRevoke(_)));
-            let lacks_space = error.code() == ErrorCode::NoSpace || is_quota_exceeded(error);
+            let lacks_space = error.code() == ErrorCode::NoSpace || error.reason() == wire::ErrorReason::QuotaExceeded;
             assert!(!frees_space || !lacks_space, "node {}: needs space for {ask:?}", node + 1);
             self.counters.add("memory: a key with a TTL was refused", error.message.contains("has memory for").into());
         }
