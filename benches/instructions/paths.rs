@@ -1,6 +1,7 @@
 //! The hot paths whose instructions are counted.
 
 use bytes::Bytes;
+use protocol::convert::{decode_message, encode_message};
 use raft::{
     Actions, AppendOutcome, Body, Config, Entry, EntryKind, Event, Instant, LogIndex, LogPosition, Membership, Message,
     Node, NodeId, Restored, Term,
@@ -71,7 +72,7 @@ fn encode(_: &Path) -> u64 {
             let entries = vec![Entry { payload: entry.payload.slice(..300), ..entry.clone() }];
             let previous = LogPosition { term: Term(entry.index.0.min(2) - 1), index: LogIndex(entry.index.0 - 1) };
             let append = Body::Append { previous, commit: previous.index, read_round: 1, entries };
-            black_box(transport::decode_message(transport::encode_message(Message::new(Term(1), append))).unwrap());
+            black_box(decode_message(encode_message(Message::new(Term(1), append))).unwrap());
         }
     });
     entries.len() as u64

@@ -20,6 +20,7 @@ pub mod session;
 pub mod settings;
 pub mod sharing;
 
+pub use peer::convert;
 pub use peer::reception::{PeerResponse, Reception};
 pub use peer::{InboundPermit, PeerSet, Verdict};
 pub use request::call_error::CallError;

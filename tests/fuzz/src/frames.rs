@@ -3,6 +3,7 @@
 use crate::state::{State, TIME_MS};
 use bytes::Bytes;
 use prost::Message as _;
+use protocol::convert::{decode_message, encode_message};
 use protocol::proto::client as wire;
 use protocol::{Request, Response};
 use raft::{Body, Entry, EntryKind, LogIndex, LogPosition, Message, Term};
@@ -12,7 +13,7 @@ use replica::serving::requests::{KEYS_MAX, Query, RequestLimits, Write, write_re
 use storage::payload::BatchEncoder;
 use storage::state::Outcome;
 use transport::fuzzing::{Decoded, decode, encode};
-use transport::{ENVELOPE_BYTES, FRAME_VERSION, count_transaction_parts, decode_message, encode_message};
+use transport::{ENVELOPE_BYTES, FRAME_VERSION, count_transaction_parts};
 
 const LIMITS: RequestLimits = RequestLimits {
     key_bytes_max: 64,

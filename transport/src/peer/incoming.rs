@@ -1,6 +1,5 @@
 //! The listening half of the peer links: admits connections and receives messages.
 
-use crate::peer::convert::{self, MalformedMessage};
 use crate::peer::introduction::{Compared, Introduction, IntroductionReply, compare_settings};
 use crate::peer::roster::Roster;
 use crate::peer::snapshot::SnapshotSource;
@@ -18,6 +17,7 @@ use pki::Role;
 use prost::Message as _;
 use protocol::InboundPermit;
 use protocol::Verdict;
+use protocol::convert::{self, MalformedMessage};
 use protocol::proto::peer as wire;
 use protocol::proto::replica::ReplicaMessage;
 use quinn::{Connection, RecvStream, SendStream};

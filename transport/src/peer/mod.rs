@@ -25,7 +25,6 @@
 //! Messages from one peer on one stream of one connection arrive in order, each at most once. There
 //! is no other guarantee: any message may be lost.
 
-pub(crate) mod convert;
 mod dialler;
 pub(crate) mod incoming;
 pub(crate) mod introduction;

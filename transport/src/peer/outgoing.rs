@@ -6,7 +6,6 @@
 //! next batch accumulates during that write. So batches grow with load, and no timer delays a
 //! single message.
 
-use crate::peer::convert;
 use crate::peer::dialler::{Dialled, Dialler};
 use crate::peer::quality::Quality;
 use crate::peer::{Inbound, PeerLimits, SendError, Shared, kind};
@@ -20,6 +19,7 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use protocol::PeerResponse;
+use protocol::convert;
 use protocol::proto::peer as wire;
 use protocol::proto::replica::{ReplicaMessage, replica_message};
 use quinn::{Connection, SendStream};

@@ -1,6 +1,6 @@
-//! The values that pass between a node and the layer that links it to its peers, apart from the
-//! Raft messages.
+//! The values that pass between a node and the layer that links it to its peers.
 
+pub mod convert;
 pub(crate) mod reception;
 
 use raft::NodeId;

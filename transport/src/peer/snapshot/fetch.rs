@@ -7,7 +7,6 @@
 //! more. If the checksum is wrong again, the fetch fails. Success is reported only when every file
 //! has been verified, and files and directory have been fsynced.
 
-use crate::peer::convert;
 use crate::peer::dialler::greet;
 use crate::peer::introduction::Introduction;
 use crate::peer::kind;
@@ -20,6 +19,7 @@ use crate::quic::path::{Path as NetworkPath, PathOrder, udp_or_tcp};
 use crate::quic::tls::{Credentials, Protocol};
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
+use protocol::convert;
 use protocol::proto::operations::Settings;
 use protocol::proto::peer as wire;
 use quinn::Connection;

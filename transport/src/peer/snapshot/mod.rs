@@ -119,7 +119,7 @@ pub(crate) fn manifest_to_wire(snapshot: &OpenSnapshot) -> wire::SnapshotManifes
         crc32c: file.crc32c,
     });
     wire::SnapshotManifest {
-        position: Some(crate::peer::convert::position_to_wire(snapshot.position)),
+        position: Some(protocol::convert::position_to_wire(snapshot.position)),
         checkpoint: snapshot.checkpoint,
         files: files.collect(),
     }

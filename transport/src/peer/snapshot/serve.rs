@@ -1,6 +1,5 @@
 //! The sending side of a snapshot transfer, for one connection of a peer.
 
-use crate::peer::convert;
 use crate::peer::kind;
 use crate::peer::snapshot::{FILE_NAME_BYTES_MAX, OpenSnapshot, PIECE_BYTES, SnapshotSource, manifest_to_wire};
 use crate::quic::error::{Refusal, RefusalCode};
@@ -8,6 +7,7 @@ use crate::quic::frame::{FrameReader, put_frame};
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use prost::Message as _;
+use protocol::convert;
 use protocol::proto::peer as wire;
 use quinn::{Connection, RecvStream, SendStream};
 use raft::NodeId;

@@ -8,13 +8,13 @@ use crate::world::node::host::HostRequest;
 use crate::world::node::{LogJob, Node, StateJob, index_of};
 use crate::world::{AtNode, Event, InProcess, WireMessage, World};
 use proof::SignedVote;
+use protocol::convert::{decode_message, encode_message};
 use protocol::proto::replica::ReplicaMessage;
 use protocol::proto::replica::replica_message::Body;
 use protocol::{InboundPermit, Verdict};
 use raft::{Changed, FetchSnapshot, Message, NodeId, Role};
 use replica::consensus::driver::Input;
 use std::time::Duration;
-use transport::{decode_message, encode_message};
 
 /// The delay between an input and the driver's run.
 const TURN_DELAY: (Duration, Duration) = (Duration::from_micros(2), Duration::from_micros(100));

@@ -5,9 +5,9 @@
 //! correct member never sends such a message, so one of the two nodes has a bug. The core, not the
 //! decoder, decides whether a message makes sense in the receiver's state.
 
+use crate::proto::peer as wire;
 use bytes::Bytes;
 use prost::Message as _;
-use protocol::proto::peer as wire;
 use raft::{
     AppendOutcome, Body, Entry, EntryKind, LogIndex, LogPosition, Message, RepairId, RepairReport, Term, Timestamps,
 };
@@ -56,7 +56,8 @@ pub fn decode_message(body: Bytes) -> Result<Message, MalformedMessage> {
     from_wire(wire::Message::decode(body)?)
 }
 
-pub(crate) fn to_wire(message: Message) -> wire::Message {
+/// Converts a message of the core to its protobuf form.
+pub fn to_wire(message: Message) -> wire::Message {
     use wire::message::Body as Wire;
     let body = match message.body {
         Body::PreVote { last } => Wire::PreVote(wire::PreVote { last: Some(position_to_wire(last)) }),
@@ -88,7 +89,8 @@ pub(crate) fn to_wire(message: Message) -> wire::Message {
     wire::Message { term: message.term.0, sent, heard, doubt_nanos, body: Some(body), signed_vote: Bytes::new() }
 }
 
-pub(crate) fn from_wire(message: wire::Message) -> Result<Message, MalformedMessage> {
+/// Converts a protobuf message to a message of the core.
+pub fn from_wire(message: wire::Message) -> Result<Message, MalformedMessage> {
     use wire::message::Body as Wire;
     let body = match message.body.ok_or(MalformedMessage::Missing { what: "body" })? {
         Wire::PreVote(body) => Body::PreVote { last: position(body.last, "last")? },
@@ -114,11 +116,13 @@ pub(crate) fn from_wire(message: wire::Message) -> Result<Message, MalformedMess
     Ok(Message { term: Term(message.term), body, marks })
 }
 
-pub(crate) fn position_to_wire(position: LogPosition) -> wire::Position {
+/// Converts a log position to its protobuf form.
+pub fn position_to_wire(position: LogPosition) -> wire::Position {
     wire::Position { term: position.term.0, index: position.index.0 }
 }
 
-pub(crate) fn position(position: Option<wire::Position>, what: &'static str) -> Result<LogPosition, MalformedMessage> {
+/// Reads the required position in the field `what`.
+pub fn position(position: Option<wire::Position>, what: &'static str) -> Result<LogPosition, MalformedMessage> {
     let position = position.ok_or(MalformedMessage::Missing { what })?;
     Ok(LogPosition { term: Term(position.term), index: LogIndex(position.index) })
 }
@@ -180,7 +184,7 @@ fn outcome(outcome: Option<wire::append_reply::Outcome>) -> Result<AppendOutcome
 
 /// Returns the approximate size of a message in memory and on the wire. The byte limits of the
 /// queues use this size.
-pub(crate) fn weight(message: &Message) -> usize {
+pub fn weight(message: &Message) -> usize {
     const FIXED_BYTES: usize = 64;
     const ENTRY_BYTES: usize = 32;
     if let Body::Append { entries, .. } = &message.body {
