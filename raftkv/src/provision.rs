@@ -436,7 +436,7 @@ fn local_address() -> IpAddr {
 fn config_text(config: &Configuration) -> anyhow::Result<String> {
     let mut body: toml_edit::DocumentMut =
         toml::to_string(config).context("cannot write the configuration")?.parse()?;
-    // A member of an older version rejects these sections, which have only defaults here.
+    // These sections have only defaults here, and callers append their own `[api]`.
     body.retain(|section, _| !matches!(section, "api" | "resources" | "access_log"));
     // These sizes follow the memory of the node's machine only if the file does not set them.
     if let Some(storage) = body["storage"].as_table_mut() {

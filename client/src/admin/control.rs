@@ -30,9 +30,6 @@ impl Client {
     }
 
     /// Returns the settings of the node at this address.
-    ///
-    /// # Errors
-    /// [`Error::Unsupported`] from a node of an older version.
     #[doc(hidden)]
     pub async fn settings_at(&self, address: &str) -> Result<NodeSettings, Error> {
         self.control_at(address, &Request { kind: Some(request::Kind::Settings(Empty {})), user: None }).await

@@ -29,9 +29,6 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 impl Client {
     /// Sends a maintenance request to the node at this address, without retries. Waits for as long
     /// as the node is alive.
-    ///
-    /// # Errors
-    /// [`Error::Unsupported`] from a node of an older version.
     #[doc(hidden)]
     pub async fn admin<Reply: Message + Default>(&self, address: &str, kind: Kind) -> Result<Reply, Error> {
         Reply::decode(self.admin_bytes(address, kind).await?).map_err(|_| error_of(address, Failure::Nonsense))

@@ -10,12 +10,9 @@ use protocol::proto::client as wire;
 use protocol::proto::operations::*;
 use tokio::task::JoinSet;
 
+#[doc(hidden)]
 impl Client {
     /// Sends a request to the node at this address.
-    ///
-    /// # Errors
-    /// [`Error::Unsupported`] from a node of an older version.
-    #[doc(hidden)]
     pub async fn operate<T: Message + Default>(&self, address: &str, kind: request::Kind) -> Result<T, Error> {
         let is_change = matches!(kind, request::Kind::LogLevel(LogLevelChange { filter: Some(_), .. }));
         let request = &Request { kind: Some(kind) };
@@ -27,10 +24,6 @@ impl Client {
     }
 
     /// Returns the next sizes of the folders below a prefix.
-    ///
-    /// # Errors
-    /// [`Error::Unsupported`] from a node of an older version.
-    #[doc(hidden)]
     pub async fn folders(&self, request: FoldersRequest) -> Result<Folders, Error> {
         let (address, _) =
             self.call(Purpose::StaleRead, protocol::Request::Status(wire::StatusRequest::default())).await?;
@@ -39,10 +32,6 @@ impl Client {
 
     /// Returns the settings of the leader, or those of another node if the leader does not respond. The
     /// second result says whether they are the leader's.
-    ///
-    /// # Errors
-    /// [`Error::Unsupported`] from a node of an older version.
-    #[doc(hidden)]
     pub async fn settings(&self) -> Result<(Settings, bool), Error> {
         let (address, response) =
             self.call(Purpose::StaleRead, protocol::Request::Status(wire::StatusRequest::default())).await?;
@@ -57,7 +46,6 @@ impl Client {
     }
 
     /// Completes the result of [`cluster_status`](Client::cluster_status) with the reports of the nodes.
-    #[doc(hidden)]
     pub async fn observe_nodes(&self, nodes: &[MemberStatus]) -> Vec<Observation> {
         let (mut all, mut reports) = (Vec::new(), JoinSet::new());
         for (position, node) in nodes.iter().enumerate() {
@@ -77,10 +65,6 @@ impl Client {
     }
 
     /// Returns the revision at a time, and the times of revisions.
-    ///
-    /// # Errors
-    /// [`Error::Unsupported`] from a node of an older version.
-    #[doc(hidden)]
     pub async fn times(&self, request: TimesRequest) -> Result<Times, Error> {
         if !request.is_stale {
             return self.operate_at_leader(&request::Kind::Times(request)).await;
@@ -91,22 +75,16 @@ impl Client {
     }
 
     /// Sends a request to the leader, and repeats it if the leader changes.
-    ///
-    /// # Errors
-    /// [`Error::Unsupported`] from a node of an older version.
-    #[doc(hidden)]
     pub async fn operate_at_leader<T: Message + Default>(&self, kind: &request::Kind) -> Result<T, Error> {
         self.at_leader(|address| async move { self.operate(&address, kind.clone()).await }).await
     }
 
     /// Tells a node that a backup is safely stored. That node tells the other members.
-    #[doc(hidden)]
     pub async fn record_backup(&self) {
         self.record_backup_at(self.configured_endpoints()).await;
     }
 
     /// Like [`record_backup`](Client::record_backup), with the addresses to try.
-    #[doc(hidden)]
     pub async fn record_backup_at(&self, addresses: Vec<String>) {
         for address in addresses {
             let recorded = self.operate::<Empty>(&address, request::Kind::BackupStored(Empty {}));

@@ -27,8 +27,7 @@ pub struct Member {
     pub client_address: String,
     /// "voter" or "learner".
     pub kind: String,
-    /// Whether it is a voter that has lost data, and is a learner until it is repaired. Nodes of
-    /// version 0.2 and earlier also report this for a learner that is joining.
+    /// Whether it is a voter that has lost data, and is a learner until it is repaired.
     pub under_repair: bool,
 }
 
@@ -75,12 +74,12 @@ pub struct Status {
     /// [`Error::NoSpace`].
     pub full: bool,
     /// How many RocksDB flushes and compactions have failed since the node started, because its
-    /// disk is full or broken. Older nodes always report zero.
+    /// disk is full or broken.
     pub background_errors: u64,
     /// Size of the log on disk, in bytes.
     pub log_bytes: u64,
     /// Whether it has lost data, and neither votes nor acknowledges until its peers have repaired
-    /// it. Always false from older nodes.
+    /// it.
     pub under_repair: bool,
 }
 

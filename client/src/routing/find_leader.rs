@@ -4,7 +4,7 @@
 //! nodes have elected a leader. Once a request has waited for [`FIND_LEADER_AFTER`], the client
 //! therefore also asks all other nodes who the leader is. These nodes delay their responses until
 //! there is a new leader, so the request continues right after the election, however long its own
-//! timeout is. Nodes that run an older version respond immediately, and the client polls them every
+//! timeout is. A busy node responds immediately, and the client polls it every
 //! [`ASK_INTERVAL`].
 //!
 //! A node counts as the leader only if the node itself reports that it is the leader. Other nodes

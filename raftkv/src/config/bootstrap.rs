@@ -15,7 +15,7 @@ pub struct BootstrapConfig {
 }
 
 impl BootstrapConfig {
-    /// Older versions reject the section, so it is written only if it is needed.
+    /// A generated file has the section only if it is needed.
     pub(super) fn is_default(&self) -> bool {
         *self == BootstrapConfig::default()
     }

@@ -61,7 +61,7 @@ impl RecordedSettings {
         RecordedSettings { cluster: config.cluster.clone(), retention: config.retention.clone() }
     }
 
-    /// The default retention is left out, because older versions reject the key.
+    /// The default retention is left out, so that a restore uses the default of its own version.
     pub(crate) fn to_json(&self) -> serde_json::Value {
         let mut json = serde_json::json!(self.cluster);
         if !self.retention.is_default() {

@@ -482,8 +482,7 @@ impl Configuration {
 
     /// A digest of the settings that must be the same on all nodes, which they compare when they
     /// connect. It excludes the members, which change and are part of the replicated state. It also
-    /// excludes the limits that are included in commands, because the leader sets them and nodes of
-    /// an older version do not know them.
+    /// excludes the limits that are included in commands, because the leader sets them.
     #[must_use]
     pub fn cluster_digest(&self) -> u64 {
         let cluster = &self.cluster;

@@ -26,7 +26,7 @@ impl NetworkConfig {
         }
     }
 
-    /// Older versions reject the section, so it is written only if it is needed.
+    /// A generated file has the section only if it is needed.
     pub(super) fn is_default(&self) -> bool {
         *self == NetworkConfig::default()
     }

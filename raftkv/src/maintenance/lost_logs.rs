@@ -11,7 +11,7 @@ use tokio::sync::mpsc::Receiver;
 use tokio::time::{sleep, timeout};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// A member of an older version does not act on a notice, and so causes another one.
+/// A member that does not act on a notice causes another one at once.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Sends the driver's notices, until the future is dropped.

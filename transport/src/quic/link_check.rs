@@ -79,7 +79,6 @@ async fn measure(link: &mut Link, prefers_tcp: bool, credentials: &Credentials) 
     let reply = reply.map_err(|_| ConnectError::TimedOut { address: link.address.clone(), after: STEP_TIMEOUT })?;
     let round_trip = began.elapsed();
     link.round_trip_us = u64::try_from(round_trip.as_micros()).ok();
-    // A node of an older version does not report its time.
     link.clock_offset_ms = reply.ok().and_then(|reply| Report::decode(reply).ok()).and_then(|report| {
         let own = (sent + round_trip / 2).duration_since(SystemTime::UNIX_EPOCH).ok()?;
         i64::try_from(i128::from(report.now_ms) - i128::try_from(own.as_millis()).ok()?).ok()

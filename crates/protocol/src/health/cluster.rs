@@ -45,7 +45,6 @@ pub(super) fn outage(all: &[Observation]) -> Option<Problem> {
             "ask another member with --endpoints; if this node is not new, see \"A node has damaged or missing data\" in docs/operations/troubleshooting.md",
         )
     } else if total == 0 && statuses(all).all(|status| status.under_repair) {
-        // A node of version 0.2.0 does not report whether it is new.
         (
             Kind::NoMajority,
             "the nodes that respond have no data, and have not heard from the cluster".to_owned(),

@@ -92,7 +92,7 @@ fn describe(kind: Kind, culprit: &Observation, faulty: &[Faulty<'_>]) -> Problem
     } else {
         (
             format!("TCP does not get through between it and {others}, so they use UDP"),
-            "allow TCP to the peer ports, upgrade nodes of version 0.2, or remove network.peer_transport",
+            "allow TCP to the peer ports, or remove network.peer_transport",
         )
     };
     Problem {

@@ -190,8 +190,7 @@ fn snapshot_loop(report: &Report) -> Finding {
 fn of_replication(status: &StatusReply, report: &Report, peer: &Peer, all: &[Observation]) -> Option<Finding> {
     let commit = statuses(all).map(|status| status.commit).max().unwrap_or(0);
     let message = if peer.has_lost_log {
-        let next =
-            "its repair begins by itself; if it runs an older version, stop it and run raftkv repair on its machine";
+        let next = "its repair begins by itself; check its disk";
         return Some(finding(Kind::LostLog, "it has lost entries that it had acknowledged", next));
     } else if peer.needs_snapshot {
         return Some((Kind::Behind, "it is catching up from a snapshot".to_owned(), None));

@@ -12,8 +12,7 @@ use protocol::proto::admin::{Certificate, CertificateStatus};
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-/// The certificates of the nodes, by address, and the expiry of this client's certificate. Nodes
-/// that run an older version do not report their certificates.
+/// The certificates of the nodes, by address, and the expiry of this client's certificate.
 #[derive(Default)]
 pub(super) struct Expiry {
     by_node: BTreeMap<String, CertificateStatus>,

@@ -51,10 +51,8 @@ struct Status {
     full: bool,
     under_repair: bool,
     background_errors: u64,
-    /// Zero if the node runs an older version that does not report it.
     disk_free_bytes: u64,
-    /// In seconds since the Unix epoch. Zero if the node runs an older version that does not report
-    /// it.
+    /// In seconds since the Unix epoch.
     certificate_expires: u64,
 }
 
