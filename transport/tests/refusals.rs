@@ -385,7 +385,10 @@ async fn malformed_peer_message_closes_the_connection_and_is_counted() {
     let address = links.local_address().unwrap();
     let connection = endpoint.connect_with(member.config(), address, "x").unwrap().await.unwrap();
     let (mut send, mut receive) = connection.open_bi().await.unwrap();
-    send.write_all(&envelope(0, 1, 1, 0)).await.unwrap();
+    let hello = protocol::proto::peer::Hello { format_max: 8, ..Default::default() }.encode_to_vec();
+    let mut out = envelope(u32::try_from(hello.len()).unwrap(), 1, 1, 0);
+    out.put_slice(&hello);
+    send.write_all(&out).await.unwrap();
     assert_eq!(frame(&mut receive).await.0, 2, "Hello is answered");
     let mut stream = connection.open_uni().await.unwrap();
     let mut out = envelope(3, 1, 3, 0);
