@@ -40,9 +40,13 @@ pub(super) fn decode<R: Read>(
     }
     let encoding = Encoding::for_bom(&start).map(|(marked, _)| marked).or(named).unwrap_or(UTF_8);
     // Such a file is valid UTF-8, and would be imported with a zero byte beside each letter.
-    if let Some(zero) = start.iter().take(2).position(|byte| *byte == 0).filter(|_| encoding.is_ascii_compatible()) {
+    if let [first, second, ..] = start[..]
+        && (first == 0) != (second == 0)
+        && encoding.is_ascii_compatible()
+    {
+        let likely = if first == 0 { "utf-16be" } else { "utf-16le" };
         return Err(Problem::new(1, "the file has zero bytes, like UTF-16 without a byte order mark")
-            .with_next(format!("--encoding {}, or save the file as UTF-8", ["utf-16be", "utf-16le"][zero])));
+            .with_next(format!("--encoding {likely}, or save the file as UTF-8")));
     }
     let converted = Some(encoding).filter(|encoding| *encoding != UTF_8);
     let text = DecodeReaderBytesBuilder::new()
