@@ -20,6 +20,7 @@ pub use client::connection::connect::ConnectOptions;
 pub use client::connection::{CALLS_MAX, ClientConnection, REPLY_BYTES_MAX, ScanError, ScanStream, after};
 pub use client::counting::count_transaction_parts;
 pub use client::enrolment::{EnrolError, enrol};
+pub use client::link_check::check_link;
 pub use client::listener::{
     AnswerClosed, ClientLimits, ClientListener, ClientService, Interest, Responder, ScanResponder, SizeLimits,
 };
@@ -37,7 +38,6 @@ pub use peer::{Inbound, InboundHandler, PeerConfig, PeerCounts, PeerLimits, Peer
 pub use quic::error::{ConnectError, RefusalCode, StartError};
 pub use quic::frame::{ENVELOPE_BYTES, FRAME_VERSION};
 pub use quic::https::{HttpsOptions, https_client, https_config, is_unnamed_https_client};
-pub use quic::link_check::check_link;
 pub use quic::log_limit::LogLimit;
 pub use quic::lookup::look_up;
 pub use quic::path::tcp_entrance::TcpEntrance;

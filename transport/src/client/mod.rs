@@ -6,6 +6,7 @@ pub(crate) mod codec;
 pub(crate) mod connection;
 pub(crate) mod counting;
 pub(crate) mod enrolment;
+pub(crate) mod link_check;
 pub(crate) mod listener;
 pub(crate) mod relay;
 pub(crate) mod renewal;

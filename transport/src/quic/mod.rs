@@ -28,7 +28,6 @@ pub(crate) mod error;
 mod etcd_clients;
 pub(crate) mod frame;
 pub(crate) mod https;
-pub(crate) mod link_check;
 pub(crate) mod log_limit;
 pub(crate) mod lookup;
 pub(crate) mod path;
