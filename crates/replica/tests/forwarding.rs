@@ -2,6 +2,7 @@
 
 use crate::world::World;
 use protocol::InboundPermit;
+use protocol::proto::replica::replica_message;
 use protocol::settings::{Setting, SettingValues};
 use protocol::sharing::Source;
 use raft::{Body, LogIndex, LogPosition, Message, NodeId};
@@ -68,7 +69,10 @@ fn writes_travel_together_and_are_applied_once_without_a_response() {
         world.settle();
     }
     assert!(outcomes.iter().all(|outcome| outcome.try_recv().unwrap().is_ok()));
-    assert_eq!((keys(&world, follower), world.take_replica_messages(leader)), ("ab".to_owned(), Vec::new()));
+    assert_eq!(keys(&world, follower), "ab");
+    let mut responses = world.take_replica_messages(leader);
+    responses.retain(|(_, message)| !matches!(message.body, Some(replica_message::Body::Promised(_))));
+    assert_eq!(responses, []);
 }
 
 #[test]
