@@ -56,18 +56,19 @@ async fn start(name: &str) -> Cluster {
     let settings: toml::Table = read(names[0]).parse().unwrap();
     let arguments = ["--cluster", settings["cluster"]["id"].as_str().unwrap()];
     let mut cluster = Cluster::provision_with(names.len().try_into().unwrap(), &arguments);
-    let port = |address: &str| address.rsplit_once(':').unwrap().1.parse::<u16>().unwrap();
-    let members = settings["cluster"]["members"].as_array().unwrap().iter().zip(&cluster.nodes);
-    let ports = members.map(|(old, new)| [old["client"].as_str().unwrap(), new.client_address()].map(port));
-    let ports: Vec<_> = ports.flat_map(|[old, new]| (old..old + 3).zip(new..)).collect();
-    for (name, node) in names.iter().zip(&mut cluster.nodes) {
-        let text =
-            ports.iter().fold(read(name), |text, (old, new)| text.replace(&format!(":{old}\""), &format!(":{new}\"")));
-        let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with("format_max")).collect();
-        fs::write(node.folder.join(FILE_NAME), lines.join("\n")).unwrap();
-        node.config = Configuration::load(&node.folder.join(FILE_NAME)).unwrap();
+    let addresses: String =
+        cluster.nodes.iter().map(|node| format!("--node {}={} ", node.name, node.client_address())).collect();
+    for (name, node) in names.iter().zip(&cluster.nodes) {
+        // The upgrade removes the limit with which the old format was recorded.
+        let text: String = read(name).split_inclusive('\n').filter(|line| !line.starts_with("format_max")).collect();
+        fs::write(node.folder.join(FILE_NAME), text).unwrap();
         fs::remove_dir_all(node.data()).unwrap();
         fs::rename(unpacked.path().join(name).join("data"), node.data()).unwrap();
+        // The state may have the recorded addresses too.
+        cluster.sh(&format!("raftkv readdress --dir out/{} {addresses}", node.name));
+    }
+    for node in &mut cluster.nodes {
+        node.config = Configuration::load(&node.folder.join(FILE_NAME)).unwrap();
     }
     fs::rename(unpacked.keep(), cluster.path("archive")).unwrap();
     cluster.start_all().await;
