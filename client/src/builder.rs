@@ -8,6 +8,10 @@ use transport::Credentials;
 /// The maximum number of connections to one node.
 pub const CONNECTIONS_MAX: usize = 1024;
 
+/// The maximum number of nodes that a client tracks. The configured endpoints come first, and
+/// members beyond the limit are ignored.
+pub const ENDPOINTS_MAX: usize = 64;
+
 /// The default timeout of a request.
 pub const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 
@@ -127,7 +131,7 @@ impl Builder {
         if self.endpoints.is_empty() {
             return Err(BuildError::NoEndpoint);
         }
-        if self.endpoints.len() > crate::ENDPOINTS_MAX {
+        if self.endpoints.len() > ENDPOINTS_MAX {
             return Err(BuildError::TooManyEndpoints { endpoints: self.endpoints.len() });
         }
         for endpoint in &self.endpoints {
@@ -172,7 +176,7 @@ pub enum BuildError {
     /// Too many endpoints were given.
     #[error(
         "{endpoints} endpoints were given, but the limit is {}; one is enough, because the client discovers the others",
-        crate::ENDPOINTS_MAX
+        ENDPOINTS_MAX
     )]
     TooManyEndpoints {
         /// How many were given.

@@ -98,7 +98,7 @@ pub mod routing;
 pub use admin::access::{AccessChange, AccessError, AccessStatus, Permission, Role, User};
 pub use admin::member::{MemberChange, MemberEdit, NewMember, Quorum};
 pub use admin::status::{Member, MemberStatus, Status};
-pub use builder::{BuildError, Builder, CONNECTIONS_MAX, TIMEOUT_DEFAULT};
+pub use builder::{BuildError, Builder, CONNECTIONS_MAX, ENDPOINTS_MAX, TIMEOUT_DEFAULT};
 pub use client::Client;
 pub use coordination::election::{Elected, Election, ElectionError, Leadership, Observer};
 pub use coordination::lease::{GrantedLease, Lease, LeaseInfo, LeaseList, LeaseLoss, NewLease, RevokedLease};
@@ -116,5 +116,4 @@ pub use protocol::kv::{
     OperationOutcome, PROGRESS_INTERVAL_DEFAULT, PROGRESS_INTERVAL_MIN, Put, Range, Scan, SortBy, Transaction,
     TransactionOutcome, ValueCompare, Watch, WatchEvent,
 };
-pub use routing::directory::ENDPOINTS_MAX;
 pub use transport::{CALLS_MAX, CredentialPaths, Credentials};

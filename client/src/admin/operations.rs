@@ -79,20 +79,15 @@ impl Client {
         self.at_leader(|address| async move { self.operate(&address, kind.clone()).await }).await
     }
 
-    /// Tells a node that a backup is safely stored. That node tells the other members.
-    pub async fn record_backup(&self) {
-        self.record_backup_at(self.configured_endpoints()).await;
-    }
-
-    /// Like [`record_backup`](Client::record_backup), with the addresses to try.
-    pub async fn record_backup_at(&self, addresses: Vec<String>) {
+    /// Tells the first of these nodes that responds that a backup is safely stored. That node tells the other members.
+    pub async fn record_backup(&self, addresses: &[String]) {
         for address in addresses {
-            let recorded = self.operate::<Empty>(&address, request::Kind::BackupStored(Empty {}));
+            let recorded = self.operate::<Empty>(address, request::Kind::BackupStored(Empty {}));
             if let Ok(Ok(_)) = tokio::time::timeout(PROBE_TIMEOUT, recorded).await {
                 return;
             }
         }
-        // The backup is good even if the nodes are too old to record it.
+        // The backup is good even if no node records it.
         tracing::debug!("the time of the backup was not recorded");
     }
 }

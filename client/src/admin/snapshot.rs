@@ -36,18 +36,12 @@ pub struct Download {
 }
 
 impl Download {
-    /// Tries the configured endpoints in order, and opens a snapshot on the first node that can
+    /// Tries the addresses in order, and opens a snapshot on the first node that can
     /// create it.
     ///
     /// # Errors
     /// Fails if no node opens a snapshot within the client's timeout.
-    pub async fn open(client: &Client, options: messages::SnapshotOptions) -> Result<Download, Error> {
-        Download::open_at(client, &client.configured_endpoints(), options).await
-    }
-
-    /// Like [`open`](Download::open), with the addresses to try.
-    #[doc(hidden)]
-    pub async fn open_at(
+    pub async fn open(
         client: &Client,
         addresses: &[String],
         options: messages::SnapshotOptions,

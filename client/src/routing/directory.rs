@@ -5,12 +5,9 @@
 //! (one address). An address that has just failed is tried last for a while, but a failure never
 //! removes an address from the directory.
 
+use crate::ENDPOINTS_MAX;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-/// The maximum number of nodes that a client tracks. The configured endpoints come first, and
-/// members beyond the limit are ignored.
-pub const ENDPOINTS_MAX: usize = 64;
 
 /// How long an address that failed is tried last.
 const SUSPECT_FOR: Duration = Duration::from_secs(2);

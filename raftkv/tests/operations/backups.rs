@@ -100,7 +100,7 @@ async fn a_download_goes_on_after_its_connection_broke() {
     let mut cluster = Cluster::start(1).await;
     fill(&cluster, 16);
     let client = cluster.client();
-    let mut download = Download::open(&client, Default::default()).await.unwrap();
+    let mut download = Download::open(&client, &client.configured_endpoints(), Default::default()).await.unwrap();
     let mut file = [download.header().clone(), download.next().await.unwrap().unwrap()].concat();
     let younger = cluster.connection(0).await;
     cluster.nodes[0].pause().await;
@@ -123,7 +123,7 @@ async fn a_download_goes_on_after_its_connection_broke() {
         .await;
 
     // A node that has restarted must not mix in blocks of another state.
-    let mut download = Download::open(&client, Default::default()).await.unwrap();
+    let mut download = Download::open(&client, &client.configured_endpoints(), Default::default()).await.unwrap();
     cluster.nodes[0].kill();
     cluster.nodes[0].start();
     assert!(download.next().await.unwrap_err().to_string().contains("no longer has"));

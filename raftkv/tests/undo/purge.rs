@@ -21,7 +21,7 @@ async fn no_file_of_a_reachable_member_keeps_a_compacted_value() {
     client.put(("kept", "value")).await.unwrap();
     crate::operations::backups::fill(&cluster, 3);
     // The checkpoint of this download links files of RocksDB, and the client's session keeps the deleted value.
-    let _download = Download::open(&client, Default::default()).await.unwrap();
+    let _download = Download::open(&client, &client.configured_endpoints(), Default::default()).await.unwrap();
     client.delete(Delete::key("password").with_previous()).await.unwrap();
     cluster.says("raftkv-cli compact --purge", 2, "nothing has been compacted");
     cluster.sh("raftkv-cli compact --at now");

@@ -108,10 +108,12 @@ async fn save(arguments: &SaveArguments, globals: &Globals) -> Result<(), Failur
     }
     directory_of(path).metadata().map_err(|cause| Failure::named_file(path, &cause))?;
     let options = SnapshotOptions { stale: arguments.level == "stale", check: true };
+    let addresses = client.configured_endpoints();
     let mut attempt = 1;
     loop {
         let mut download =
-            unless_interrupted(async { Download::open(&client, options).await.map_err(open_failure) }).await?;
+            unless_interrupted(async { Download::open(&client, &addresses, options).await.map_err(open_failure) })
+                .await?;
         let saving =
             async { if is_piped { to_stdout(&mut download, path).await } else { to_file(&mut download, path).await } };
         let saved = unless_interrupted(saving).await;
@@ -119,7 +121,7 @@ async fn save(arguments: &SaveArguments, globals: &Globals) -> Result<(), Failur
         if saved.is_ok() && is_piped && is_stdout_discarded() {
             print_stderr("Standard output discards the snapshot, so it is not recorded as a backup.");
         } else if saved.is_ok() {
-            client.record_backup().await;
+            client.record_backup(&addresses).await;
         }
         match saved {
             Ok(_) if is_piped => return Ok(()),

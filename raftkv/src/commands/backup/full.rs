@@ -36,8 +36,7 @@ impl FullBackup<'_> {
         let FullBackup { client, to, check, .. } = *self;
         let mut attempt = 1;
         let (name, hash) = loop {
-            let mut download =
-                wait(Download::open_at(client, &addresses, SnapshotOptions { stale: false, check: true }))?;
+            let mut download = wait(Download::open(client, &addresses, SnapshotOptions { stale: false, check: true }))?;
             let stored = self.copy(&mut download, destination, &mut opened);
             wait(download.close());
             match stored {
@@ -70,7 +69,7 @@ impl FullBackup<'_> {
                 ));
             }
         }
-        wait(client.record_backup_at(addresses));
+        wait(client.record_backup(&addresses));
         writeln!(io::stdout(), "{}/{}", to.trim_end_matches('/'), name.full())?;
         Ok(name)
     }

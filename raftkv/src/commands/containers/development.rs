@@ -2,7 +2,7 @@
 
 use crate::commands::init::limit_history;
 use crate::commands::node::NodeArguments;
-use crate::commands::start::run_node_with;
+use crate::commands::start::run_node;
 use crate::commands::{Failure, quoted, tell};
 use anyhow::{Context, anyhow, bail, ensure};
 use pki::atomic_file;
@@ -53,7 +53,7 @@ pub(super) fn run(dir: Option<&Path>, port: Option<u16>) -> Result<(), Failure> 
          Press Ctrl-C to stop it.",
         env = quoted(&std::path::absolute(folder.join("admin/env"))?),
     ));
-    run_node_with(&node, &mut |_| greeting.take().iter().for_each(|text| tell(text)))
+    run_node(&node, &mut |_| greeting.take().iter().for_each(|text| tell(text)))
 }
 
 /// Creates the node. Its files appear together, so an interrupted command leaves no node without its listener.

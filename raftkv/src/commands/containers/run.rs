@@ -4,7 +4,7 @@ use super::growth::Growth;
 use super::{host, setting};
 use crate::commands::init::{EntranceArguments, limit_history};
 use crate::commands::node::NodeArguments;
-use crate::commands::start::run_node_with;
+use crate::commands::start::run_node;
 use crate::commands::{Failure, quoted, tell};
 use anyhow::{Context, anyhow, bail};
 use pki::ClusterId;
@@ -76,7 +76,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         tell(&format!("To connect with raftkv-cli, etcdctl or curl:\n  . {admin}/env && raftkv-cli status"));
     }
     let mut growth = Growth::of(&node.load()?, node.path(), dir.join("admin/env"));
-    run_node_with(&node, &mut |running| growth.iter_mut().for_each(|growth| growth.update(running)))
+    run_node(&node, &mut |running| growth.iter_mut().for_each(|growth| growth.update(running)))
 }
 
 /// The nodes that share a directory start at the same time. One of them gets the directory's lock and

@@ -92,7 +92,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         tell(&format!("Start it: raftkv start --dir {}", super::quoted(dir)));
     } else {
         tell(&format!("Starting the node. To start it next time, run: raftkv start --dir {}", super::quoted(dir)));
-        return start::run_node(&node);
+        return start::run_node(&node, &mut |_| {});
     }
     Ok(())
 }

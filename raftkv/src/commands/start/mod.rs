@@ -89,12 +89,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 
 /// Runs a node that this command has just created, until it is stopped. The node restarts as
 /// `raftkv start`, because the command would need its token again, or could create a second cluster.
-pub(super) fn run_node(node: &NodeArguments) -> Result<(), Failure> {
-    run_node_with(node, &mut |_| {})
-}
-
-/// Like [`run_node`], and calls `upkeep` regularly while the node runs.
-pub(super) fn run_node_with(node: &NodeArguments, upkeep: &mut dyn FnMut(&Node)) -> Result<(), Failure> {
+/// `upkeep` is called regularly while the node runs.
+pub(super) fn run_node(node: &NodeArguments, upkeep: &mut dyn FnMut(&Node)) -> Result<(), Failure> {
     let mut again = vec!["start".into(), "--config".into(), node.path().into()];
     again.extend(node.data_dir.iter().flat_map(|path| ["--data-dir".into(), path.into()]));
     launch(node, None, &again, upkeep, std::future::pending())
