@@ -237,7 +237,6 @@ test.describe("in Kathmandu", () => {
     }
     for (const [response, text] of [
       [{ json: { times: [null, null] } }, "no time recorded"],
-      [{ status: 404 }, "no time recorded"],
       [{ status: 503 }, "time unavailable"],
     ] as const) {
       await page.route("**/v1/times?*", (route) => route.fulfill(response));

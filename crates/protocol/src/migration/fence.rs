@@ -8,9 +8,6 @@ use crate::proto::control::{Attempt, Stage};
 /// The low half of each ID, which is "ftkv" in ASCII. It tells a fence from a real alarm.
 const MARKER: u32 = 0x6674_6b76;
 
-/// The ID that all cut-overs used before format 7, which is "raftkv" in ASCII.
-pub const FENCE_OF_FORMAT_6: u64 = 0x7261_6674_6b76;
-
 /// Whether an alarm is the fence of any raftkv cluster.
 #[must_use]
 pub fn is_fence(member: u64) -> bool {

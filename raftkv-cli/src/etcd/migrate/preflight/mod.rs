@@ -23,7 +23,7 @@ use crate::output::printable;
 use client::{Client, Error, Member, Range, Scan};
 use configuration::Configuration;
 use etcd_api::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType};
-use protocol::migration::fence::{FENCE_OF_FORMAT_6, is_fence};
+use protocol::migration::fence::is_fence;
 use protocol::proto::control::{Attempt, NodeSettings, Phase, Source, Stage};
 use serde::Serialize;
 
@@ -192,8 +192,6 @@ impl Preflight {
         for id in alarms.iter().filter(|alarm| alarm.alarm() == AlarmType::Corrupt).map(|alarm| alarm.member_id) {
             if attempt.age_of(id).is_some() {
                 self.warning("an earlier cut-over has fenced etcd, so it refuses writes until this command or `raftkv-cli migrate --abort` runs");
-            } else if id == FENCE_OF_FORMAT_6 {
-                self.warning("an older version of this command has fenced etcd; if it has opened another cluster, etcd's data is outdated");
             } else if is_fence(id) {
                 self.error("the cut-over of another raftkv cluster has fenced etcd, so that cluster may have newer data; if it is gone for good, lift the fence as \"The way back\" in docs/migration.md shows");
             } else {

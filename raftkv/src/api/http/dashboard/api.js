@@ -30,14 +30,6 @@ export class Problem extends Error {
  */
 export const messageOf = (error) => (error instanceof Error ? error.message : String(error));
 
-/**
- * Whether a request for a route that always exists failed because the node is too old to have it.
- *
- * @param {unknown} error
- */
-export const isUnknownRoute = (error) =>
-	error instanceof Problem && error.status === 404 && !/_unknown$|^future_revision$/.test(error.code);
-
 /** How far the node's clock is ahead of the browser's clock, in seconds. */
 let skew = 0;
 

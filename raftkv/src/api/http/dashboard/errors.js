@@ -1,7 +1,7 @@
 // Shows an error as one sentence. The message of the node, which may be a long chain of causes,
 // appears only on request.
 
-import { access, isUnknownRoute, messageOf, Problem } from "./api.js";
+import { access, messageOf, Problem } from "./api.js";
 import { h } from "./dom.js";
 
 /** The cause of an error by its HTTP status. @type {Record<number, string>} */
@@ -44,7 +44,6 @@ export const failure = (error, action, tip) =>
  */
 export function explain(error, action) {
 	if (isDenied(error)) return `You do not have permission to ${action}.`;
-	if (isUnknownRoute(error)) return `This node runs an older version of raftkv, which cannot ${action}.`;
 	if (error instanceof Problem && error.code === "outcome_unknown") {
 		return "The cluster has not confirmed the change, but may have applied it. Check the key before you retry.";
 	}

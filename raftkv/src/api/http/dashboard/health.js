@@ -32,7 +32,7 @@ import { moment, span } from "./text.js";
  * @property {number | null} spare how many more voters may fail
  * @property {number} since
  * @property {number | null} last_backup
- * @property {number | null} [backed_up_through] older nodes omit this field
+ * @property {number | null} [backed_up_through]
  * @property {{summary: string} | null} [undo] how far back the history reaches
  * @property {HealthProblem[]} problems the worst first
  */

@@ -1,6 +1,6 @@
 // Shows one key: its value, its earlier values, and the forms that change it.
 
-import { access, getKeys, getTimes, isUnknownRoute, messageOf, Problem, writeIf } from "./api.js";
+import { access, getKeys, getTimes, messageOf, Problem, writeIf } from "./api.js";
 import { byId, fill, h, setText } from "./dom.js";
 import { explain, failure, isDenied } from "./errors.js";
 import { indented } from "./json.js";
@@ -70,8 +70,8 @@ async function addTimes(versions) {
 	try {
 		const times = await getTimes(undated.map(({ revision }) => revision));
 		for (const [at, time] of times.entries()) undated[at].time = time === null ? NO_TIME : new Date(time);
-	} catch (error) {
-		for (const version of undated) version.time = isUnknownRoute(error) ? NO_TIME : "time unavailable";
+	} catch {
+		for (const version of undated) version.time = "time unavailable";
 	}
 }
 
