@@ -1,4 +1,4 @@
-//! Exposes the parsers to the fuzz targets in `fuzz/`.
+//! Exposes the parsers to the fuzz targets in `tests/fuzz/`.
 
 use crate::formats::import::Options;
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! The frame reader and the decoders of the client protocol, for the fuzz targets in `fuzz/`.
+//! The frame reader and the decoders of the client protocol, for the fuzz targets in `tests/fuzz/`.
 
 use crate::client::codec::Framed;
 use crate::quic::frame::{ChunkSource, Frame, FrameReader};

@@ -1,4 +1,4 @@
-//! Exposes the filter for HTTP/2's `:authority` to the fuzz targets in `fuzz/`.
+//! Exposes the filter for HTTP/2's `:authority` to the fuzz targets in `tests/fuzz/`.
 
 use crate::api::http::connection::authority::AuthorityFilter;
 use futures_util::FutureExt;
