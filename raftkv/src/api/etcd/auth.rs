@@ -200,7 +200,11 @@ fn require_name(name: String, empty: fn() -> Status) -> Result<String, Status> {
 
 /// Returns `None` for a permission that allows nothing.
 fn from_etcd(Permission { perm_type, key, range_end }: Permission) -> Option<wire::Permission> {
-    permissions::from_etcd([(perm_type, key, range_end)]).pop()
+    let mut permission = permissions::from_etcd([(perm_type, key.clone(), range_end)]).pop()?;
+    // A leader of version 0.3.0 compares ranges exactly, and has stored `\0` as the start of all keys. With
+    // another start, it would leave the stored permission in place and still report success.
+    permission.range.as_mut()?.start = key;
+    Some(permission)
 }
 
 fn to_etcd_permission(permission: wire::Permission) -> Permission {
@@ -218,4 +222,16 @@ fn to_etcd_permission(permission: wire::Permission) -> Permission {
         Some(end) => end,
     };
     Permission { perm_type: perm_type.into(), key, range_end }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_permission_for_all_keys_names_the_range_that_version_0_3_0_stores() {
+        let first = Bytes::from_static(&[0]);
+        let all = Permission { perm_type: 0, key: first.clone(), range_end: first.clone() };
+        assert_eq!(from_etcd(all).unwrap().range, Some(wire::KeyRange { start: first, end: None }));
+    }
 }
