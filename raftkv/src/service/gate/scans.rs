@@ -1,7 +1,7 @@
 //! Streams a range to a client.
 //!
-//! The next pieces are read while the client receives the current pieces. A scan needs less than
-//! 2 MiB of memory, however large the range and however slow the client. Between reads, a scan
+//! The next pieces are read while the client receives the current pieces. A scan holds about 2 MiB,
+//! or a few values if they are larger, however large the range and however slow the client. Between reads, a scan
 //! holds no thread and no RocksDB snapshot. A scan that is not in key order holds all its key-value
 //! pairs, up to 64 MiB. For these reasons the number of scans is limited, with a lower limit for
 //! scans that are not in key order. A scan is also canceled if its client reads nothing for a long
