@@ -20,6 +20,8 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use protocol::formats::wrapped;
 use raftkv::log_output::LogOutput;
 use replica::errors::exit::{CORRUPTION, ExitStatus, OTHER, TLS};
+use rustix::fs::Mode;
+use rustix::process::umask;
 use std::io::Write;
 use tokio::runtime::Runtime;
 
@@ -127,6 +129,12 @@ fn with_causes(error: &anyhow::Error) -> String {
         }
     }
     text
+}
+
+/// Closes the files that this process creates from now on to other users. Only the umask reaches the files of
+/// RocksDB, which keep their mode when an operator moves them elsewhere.
+fn close_new_files() {
+    umask(umask(Mode::RWXO) | Mode::RWXO);
 }
 
 #[cfg(test)]

@@ -36,6 +36,7 @@ pub(crate) struct Arguments {
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let config = arguments.node.load()?;
     become_owner(&config)?;
+    super::close_new_files();
     let (stopped, runtime) = (StoppedNode::lock(&config)?, runtime()?);
     let Status { commit, state_bytes, .. } = runtime.block_on(most_advanced_peer(&config, arguments.from.clone()))?;
     let diverged = Marker::diverged(stopped.disk.clone());

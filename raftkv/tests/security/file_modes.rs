@@ -85,5 +85,5 @@ async fn backups_exports_and_restored_directories_are_closed_whatever_the_umask(
     until_backed_up(&cluster).await;
     assert_eq!(reachable_files(&cluster, "copies"), "");
     // An operator moves the data directory out of the node's directory.
-    assert_eq!(reachable_files(&cluster, "copies/restored/n1/data/{state,wal}"), "");
+    assert_eq!(open_to_others(&cluster, "copies/restored/n1/data/{state,wal}"), "");
 }

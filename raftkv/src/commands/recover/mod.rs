@@ -63,6 +63,7 @@ pub(crate) struct Arguments {
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let config = arguments.node.load()?;
     become_owner(&config)?;
+    super::close_new_files();
     let stopped = StoppedNode::lock(&config)?;
     if !arguments.dry_run {
         require_disk_space(&arguments.node.load()?, 0)?;

@@ -119,6 +119,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let directory = old_ca.as_ref().map_or_else(|| founding.begin(out, nodes), |ca| ca.begin(&founding, out, nodes));
     let directory = directory.map_err(|error| Failure::new(USAGE, error))?;
 
+    super::close_new_files();
     let unpacked = directory.unfinished().join(UNPACKED);
     let known = source.known_revision();
     let contents = source.unpack(&unpacked)?;
@@ -163,6 +164,7 @@ fn from_etcd(arguments: &Arguments) -> Result<(), Failure> {
     let directory = founding.begin(out, nodes).map_err(|error| Failure::new(USAGE, error))?;
     let cluster = founding.cluster.id;
 
+    super::close_new_files();
     let unpacked = directory.unfinished().join(UNPACKED);
     source.unpack(&unpacked)?;
     let bar = ProgressBar::new_spinner().with_message("checking").with_finish(ProgressFinish::AndClear);

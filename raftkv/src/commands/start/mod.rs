@@ -19,8 +19,6 @@ use raftkv::log_output::{self, LogOutput};
 use raftkv::{Bootstrap, NoObserver, Node, NodeFailure, StartError};
 use replica::disk::marker::FIRST_START;
 use replica::errors::exit::{OTHER, USAGE};
-use rustix::fs::Mode;
-use rustix::process::umask;
 use rustix::process::{Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit};
 use sd_notify::NotifyState;
 use std::ffi::OsString;
@@ -114,8 +112,7 @@ fn launch(
     upkeep: &mut dyn FnMut(&Node),
     end: impl Future<Output = ()>,
 ) -> Result<(), Failure> {
-    // Only the umask reaches the files of RocksDB, which keep their mode when an operator moves them elsewhere.
-    umask(umask(Mode::RWXO) | Mode::RWXO);
+    super::close_new_files();
     let config = node.load()?;
     let bootstrap = bootstrap.unwrap_or(config.bootstrap.mode);
     if config.node.data_dir.join(FIRST_START).exists() {
