@@ -120,7 +120,7 @@ async fn leases_are_held_again_if_etcd_is_restarted() {
     etcd.kill();
     // This stands for the peer port of the restarted etcd.
     let port: u16 = etcd.endpoint.rsplit_once(':').unwrap().1.parse().unwrap();
-    let _peer = std::net::TcpListener::bind(("127.0.0.1", port + 1)).unwrap();
+    let _peer = std::net::TcpListener::bind(("127.0.0.1", port + 2)).unwrap();
     eventually("the warning", async || super::text(&cluster.cli(&["status"])).contains("do not expire").then_some(()))
         .await;
 }
