@@ -6,7 +6,7 @@
 //!
 //! A cluster serves only in [`STATE_FORMAT_SERVED`] or later. The older formats remain because
 //! their entries must give the rows and hashes that they gave when they were written, also on a
-//! node that replays an old log from its start. [`Rules`] lists all differences. Commands need no
+//! node that replays an old log from its start. `Rules` lists all differences. Commands need no
 //! rule, because no leader has written a command before the format that introduced it.
 //!
 //! If a command raises the format beyond the newest format that a program supports, the program
