@@ -3,8 +3,8 @@
 use super::support::{Owned, apply, delete, open, put, rocks};
 use bytes::Bytes;
 use raftkv_storage::state::{
-    Cursor, Engine, EngineError, KeyValue, MemoryBatch, MemoryCursor, MemoryEngine, MemorySnapshot, ScanOptions,
-    Snapshot, Table, Thresholds,
+    Cursor, Engine, EngineError, KeyValue, MemoryBatch, MemoryCursor, MemoryEngine, MemorySnapshot, RevisionFilter,
+    ScanOptions, Snapshot, Table, Thresholds,
 };
 use std::hint::black_box;
 use std::sync::Arc;
@@ -188,6 +188,29 @@ fn scan_survives_changes<E: Engine>(mut machine: raftkv_storage::state::StateMac
         assert_eq!(found, before);
         assert_eq!(scan.revision(), revision);
         assert!(scan.next().is_none());
+    }
+}
+
+#[test]
+fn a_scan_knows_whether_a_pair_follows_wherever_its_parts_end() {
+    let mut machine = open(MemoryEngine::new());
+    // The keys get the revisions 2 to 7, and the large value ends a part by its size.
+    let value = |number| vec![0; if number == 2 { 1 << 20 } else { 1 }];
+    apply(&mut machine, &[(0..6).map(|number| put(&numbered(number), &value(number))).collect()]);
+    for (part_pairs_max, part_rows_max) in [(1, 9), (2, 9), (9, 1), (2, 2), (9, 9)] {
+        machine.set_thresholds(Thresholds { part_pairs_max, part_rows_max, ..Thresholds::default() });
+        for (limit, newest) in (1..8).flat_map(|limit| (1..8).map(move |newest| (limit, newest))) {
+            let filter = RevisionFilter { mod_revision_max: Some(newest), ..RevisionFilter::default() };
+            let options = ScanOptions { limit: Some(limit), filter, ..ScanOptions::default() };
+            let mut scan = machine.reader().scan(options).unwrap();
+            let mut count = 0;
+            while scan.has_next().unwrap() {
+                scan.next().expect("a pair was announced").unwrap();
+                count += 1;
+            }
+            assert!(scan.next().is_none());
+            assert_eq!((count, scan.limited()), (limit.min(newest - 1), limit < newest - 1), "{limit} up to {newest}");
+        }
     }
 }
 

@@ -59,6 +59,8 @@ pub struct Scan<E: Engine = RocksEngine> {
     pin: Pin<E>,
     left: ScanOptions,
     part: VecDeque<KeyValue>,
+    /// Whether the next part is known to begin with a pair that passes the filter.
+    is_pair_ahead: bool,
     complete: bool,
     limited: bool,
     /// Whether the first part has been read. A scan with a second part is large, and its blocks
@@ -78,15 +80,16 @@ struct PartBuilder<'a> {
     visited: usize,
     /// The start of the next part, if there is one.
     rest: Option<Bytes>,
-    /// Whether the part has `pairs_max` pairs, and another matching pair is known to follow.
+    /// Whether the key in `rest` passes the filter.
     has_more_pairs: bool,
 }
 
 impl PartBuilder<'_> {
     fn offer(&mut self, key: &[u8], header: RecordHeader, value: &[u8]) -> ControlFlow<()> {
         let is_wanted = self.options.filter.admits(header.mod_revision, header.create_revision);
-        self.has_more_pairs = is_wanted && self.pairs.len() >= self.pairs_max;
-        if self.has_more_pairs || (is_wanted && self.bytes >= PART_BYTES) || self.visited >= self.visited_max {
+        let is_full = self.pairs.len() >= self.pairs_max || self.bytes >= PART_BYTES;
+        if (is_wanted && is_full) || self.visited >= self.visited_max {
+            self.has_more_pairs = is_wanted;
             self.rest = Some(Bytes::copy_from_slice(key));
             return ControlFlow::Break(());
         }
@@ -107,6 +110,7 @@ impl<E: Engine> Scan<E> {
             pin: reader.pin(options.revision)?,
             left: options,
             part: VecDeque::new(),
+            is_pair_ahead: false,
             complete: false,
             limited: false,
             in_bulk: false,
@@ -135,8 +139,29 @@ impl<E: Engine> Scan<E> {
         self.limited
     }
 
+    /// Whether another pair follows. If the last part has ended at such a pair, its value is not read yet.
+    pub fn has_next(&mut self) -> Result<bool, ReadError> {
+        if self.is_pair_ahead && !self.complete {
+            return Ok(true);
+        }
+        self.fill()?;
+        Ok(!self.part.is_empty())
+    }
+
+    /// Reads parts until one of them has a pair, or the scan ends.
+    fn fill(&mut self) -> Result<(), ReadError> {
+        while self.part.is_empty() && !self.complete {
+            if let Err(error) = self.read_part() {
+                self.part.clear();
+                self.complete = true;
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
     fn read_part(&mut self) -> Result<(), ReadError> {
-        let Scan { pin, left, part, complete, limited, in_bulk, part_pairs_max, part_rows_max } = self;
+        let Scan { pin, left, part, is_pair_ahead, complete, limited, in_bulk, part_pairs_max, part_rows_max } = self;
         let limit = left.limit.map_or(usize::MAX, |limit| usize::try_from(limit).unwrap_or(usize::MAX));
         let pairs_max = limit.min(*part_pairs_max * if left.keys_only { KEYS_ONLY_FACTOR } else { 1 });
         let mut builder = PartBuilder {
@@ -154,6 +179,7 @@ impl<E: Engine> Scan<E> {
         pin.walk(range, left.reverse, *in_bulk, &mut visit)?;
         let PartBuilder { rest: next_key, has_more_pairs, .. } = builder;
         *in_bulk = true;
+        *is_pair_ahead = has_more_pairs;
         *complete = next_key.is_none();
         if let Some(limit) = &mut left.limit {
             *limit -= part.len() as u64;
@@ -176,14 +202,7 @@ impl<E: Engine> Iterator for Scan<E> {
     type Item = Result<KeyValue, ReadError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        while self.part.is_empty() && !self.complete {
-            if let Err(error) = self.read_part() {
-                self.part.clear();
-                self.complete = true;
-                return Some(Err(error));
-            }
-        }
-        self.part.pop_front().map(Ok)
+        self.fill().map(|()| self.part.pop_front()).transpose()
     }
 }
 

@@ -71,8 +71,6 @@ pub struct ScanReplies<E: Engine = RocksEngine> {
     /// The newest revision when the scan began.
     newest: u64,
     pairs: Pairs<E>,
-    /// The first key-value pair of the next chunk.
-    ahead: Option<KeyValue>,
     /// The number of key-value pairs sent so far, or the result of a count.
     count: u64,
     count_total: bool,
@@ -136,7 +134,6 @@ impl<E: Engine> ScanReplies<E> {
             range,
             newest,
             pairs,
-            ahead: None,
             count,
             count_total,
             is_filtered: is_filtered(request),
@@ -154,15 +151,16 @@ impl<E: Engine> ScanReplies<E> {
     /// Returns the next chunk, which may be the last.
     fn chunk(&mut self) -> Result<wire::ScanReply, ReadError> {
         let (mut kvs, mut bytes) = (Vec::new(), 0);
-        self.ahead = loop {
-            let next = if self.ahead.is_some() { self.ahead.take() } else { self.pairs.next()? };
-            let Some(kv) = next else { return self.last(kvs) };
-            if bytes >= CHUNK_BYTES || kvs.len() >= self.chunk_pairs_max {
-                break Some(kv);
-            }
+        while bytes < CHUNK_BYTES
+            && kvs.len() < self.chunk_pairs_max
+            && let Some(kv) = self.pairs.next()?
+        {
             bytes += kv.key.len() + kv.value.len() + PAIR_OVERHEAD_BYTES;
             kvs.push(key_value(kv));
-        };
+        }
+        if !self.pairs.has_next()? {
+            return self.last(kvs);
+        }
         self.count += kvs.len() as u64;
         Ok(wire::ScanReply { header: self.header(), kvs, last: false, count: 0, more: false, total: None })
     }
@@ -205,6 +203,14 @@ impl<E: Engine> Iterator for ScanReplies<E> {
 impl<E: Engine> FusedIterator for ScanReplies<E> {}
 
 impl<E: Engine> Pairs<E> {
+    fn has_next(&mut self) -> Result<bool, ReadError> {
+        match self {
+            Pairs::None => Ok(false),
+            Pairs::ByKey(scan) => scan.has_next(),
+            Pairs::Sorted { rest, .. } => Ok(rest.len() > 0),
+        }
+    }
+
     fn next(&mut self) -> Result<Option<KeyValue>, ReadError> {
         match self {
             Pairs::None => Ok(None),
