@@ -130,7 +130,7 @@ impl Founding {
 
     /// Writes the cluster's directories under `out`. Returns the nodes' directories.
     pub fn write(&self, out: &Path, nodes: &[NodeSpec]) -> anyhow::Result<Vec<PathBuf>> {
-        let directory = self.begin(out, nodes)?;
+        let directory = self.begin(out, nodes, None)?;
         // A single node has nobody to confirm that the cluster is new.
         let needs_marker = self.bootstrap.mode == Bootstrap::Marker || nodes.len() == 1;
         for node in nodes.iter().filter(|_| needs_marker) {
@@ -145,21 +145,23 @@ impl Founding {
     }
 
     /// Writes everything except the contents of the data directories. The caller must finish the
-    /// returned directory.
-    pub fn begin(&self, out: &Path, nodes: &[NodeSpec]) -> anyhow::Result<NewDirectory> {
-        let authority = Authority::create(&self.cluster.id.parse()?, self.algorithm);
-        self.begin_with(out, nodes, &authority.context("cannot create the certificate authority")?, NodeId(1))
-    }
-
-    /// Like [`begin`](Founding::begin), with an existing CA, and with member IDs from `first_id`.
+    /// returned directory. `restored` is the CA and the first member ID of a cluster that keeps its old CA.
     #[doc(hidden)]
-    pub fn begin_with(
+    pub fn begin(
         &self,
         out: &Path,
         nodes: &[NodeSpec],
-        authority: &Authority,
-        first_id: NodeId,
+        restored: Option<(&Authority, NodeId)>,
     ) -> anyhow::Result<NewDirectory> {
+        let new;
+        let (authority, first_id) = match restored {
+            Some(restored) => restored,
+            None => {
+                new = Authority::create(&self.cluster.id.parse()?, self.algorithm)
+                    .context("cannot create the certificate authority")?;
+                (&new, NodeId(1))
+            }
+        };
         refuse_existing(out)?;
         let cluster = ClusterConfig { joining: false, members: members(nodes, first_id)?, ..self.cluster.clone() };
         let directory = NewDirectory::begin(out).with_context(|| format!("cannot create {}", out.display()))?;

@@ -13,16 +13,11 @@ const SETUP_HINT: &str = "raftkv-cli context add NAME --from DIR, or . DIR/env, 
 /// Enough time to send a request.
 const SENDING_TIME: Duration = Duration::from_millis(5);
 
-/// Returns a client with one connection to each node.
+/// Returns a client, which a shell shares between its commands.
 pub(crate) fn client(globals: &Globals) -> Result<Client, Failure> {
-    client_with_connections(globals, 1)
-}
-
-/// Returns a client with `connections` connections to each node.
-pub(crate) fn client_with_connections(globals: &Globals, connections: usize) -> Result<Client, Failure> {
-    let build = || builder(globals, connections)?.build().map_err(|error| build_failure(&error));
+    let build = || builder(globals)?.build().map_err(|error| build_failure(&error));
     match &globals.session {
-        Some(session) => session.client(Settings::of(globals, connections), build),
+        Some(session) => session.client(Settings::of(globals), build),
         None => build(),
     }
 }
@@ -39,8 +34,8 @@ pub(crate) async fn close_session(client: &Client, globals: &Globals) {
 
 /// Returns a client that writes without a session, so the number of writes in progress is not
 /// limited.
-pub(crate) fn client_without_session(globals: &Globals, connections: usize) -> Result<Client, Failure> {
-    builder(globals, connections)?.without_session().build().map_err(|error| build_failure(&error))
+pub(crate) fn client_without_session(globals: &Globals) -> Result<Client, Failure> {
+    builder(globals)?.without_session().build().map_err(|error| build_failure(&error))
 }
 
 /// Returns a client that uses the given credentials instead of the configured credentials.
@@ -48,8 +43,8 @@ pub(crate) fn client_with(credentials: Credentials, globals: &Globals) -> Result
     without_credentials(globals)?.credentials(credentials).build().map_err(|error| build_failure(&error))
 }
 
-fn builder(globals: &Globals, connections: usize) -> Result<Builder, Failure> {
-    let builder = without_credentials(globals)?.connections(connections);
+fn builder(globals: &Globals) -> Result<Builder, Failure> {
+    let builder = without_credentials(globals)?.connections(globals.connections);
     Ok(builder.credentials(credentials(globals).map_err(|failure| failure.at(endpoints_text(globals)))?))
 }
 

@@ -44,6 +44,9 @@ pub(crate) struct Globals {
     /// Which global options were on the command line.
     #[arg(skip)]
     pub(crate) given: GivenFlags,
+    /// The number of connections to each node. Only `bench` needs more than one.
+    #[arg(skip = 1_usize)]
+    pub(crate) connections: usize,
     /// The connections of a shell, shared by its commands.
     #[arg(skip)]
     pub(crate) session: Option<Arc<Session>>,
@@ -63,6 +66,7 @@ impl Globals {
             output: None,
             verbose: false,
             given: GivenFlags::default(),
+            connections: 1,
             session: None,
         }
     }

@@ -32,12 +32,12 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
-    pub(crate) fn of(globals: &Globals, connections: usize) -> Settings {
+    pub(crate) fn of(globals: &Globals) -> Settings {
         Settings {
             endpoints: globals.endpoints.clone(),
             credentials: [globals.ca.clone(), globals.cert.clone(), globals.key.clone()],
             timeout: globals.timeout,
-            connections,
+            connections: globals.connections,
         }
     }
 }

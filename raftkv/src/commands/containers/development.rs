@@ -75,7 +75,7 @@ fn create(folder: &Path, port: Option<u16>) -> anyhow::Result<()> {
     let mut founding = Founding::new(&random_cluster_id(), ClusterSettings::default());
     limit_history(&mut founding);
     let spec = NodeSpec { name: NAME.to_owned(), host: "127.0.0.1".to_owned(), port: native };
-    let directory = founding.begin(folder, &[spec])?;
+    let directory = founding.begin(folder, &[spec], None)?;
     complete(&directory.unfinished().join(NAME), port)
         .and_then(|()| Ok(directory.finish()?))
         .with_context(|| format!("cannot create {}", folder.display()))

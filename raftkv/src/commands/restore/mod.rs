@@ -116,7 +116,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     if finish_interrupted(out, &record)? {
         return Ok(());
     }
-    let directory = old_ca.as_ref().map_or_else(|| founding.begin(out, nodes), |ca| ca.begin(&founding, out, nodes));
+    let directory =
+        old_ca.as_ref().map_or_else(|| founding.begin(out, nodes, None), |ca| ca.begin(&founding, out, nodes));
     let directory = directory.map_err(|error| Failure::new(USAGE, error))?;
 
     super::close_new_files();
@@ -161,7 +162,7 @@ fn from_etcd(arguments: &Arguments) -> Result<(), Failure> {
     limit_history(&mut founding);
     source.raise_limits(&mut founding.cluster);
     source.handle_signals()?;
-    let directory = founding.begin(out, nodes).map_err(|error| Failure::new(USAGE, error))?;
+    let directory = founding.begin(out, nodes, None).map_err(|error| Failure::new(USAGE, error))?;
     let cluster = founding.cluster.id;
 
     super::close_new_files();

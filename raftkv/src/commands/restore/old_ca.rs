@@ -67,7 +67,7 @@ impl OldCa {
 
     /// Writes the same files as [`Founding::begin`], with certificates from this CA.
     pub(super) fn begin(&self, founding: &Founding, out: &Path, nodes: &[NodeSpec]) -> anyhow::Result<NewDirectory> {
-        let directory = founding.begin_with(out, nodes, self.authorities.current(), self.first_id())?;
+        let directory = founding.begin(out, nodes, Some((self.authorities.current(), self.first_id())))?;
         let adapted = self.adapt(&directory.unfinished(), nodes, founding.lifetime);
         adapted.with_context(|| format!("cannot write the certificates in {}", out.display()))?;
         Ok(directory)

@@ -186,12 +186,8 @@ fn client_for(load: &BenchArguments, globals: &Globals) -> Result<Client, Failur
     if is_own_key(load.prefix.as_encoded_bytes()) {
         return Err(Failure::usage(RESERVED).with_next("choose another --prefix"));
     }
-    let connections = load.conns as usize;
-    if load.no_session {
-        connect::client_without_session(globals, connections)
-    } else {
-        connect::client_with_connections(globals, connections)
-    }
+    let globals = &Globals { connections: load.conns as usize, ..globals.clone() };
+    if load.no_session { connect::client_without_session(globals) } else { connect::client(globals) }
 }
 
 /// Returns the settings with the leader's endpoint first. A client keeps using the first endpoint

@@ -3,6 +3,7 @@
 //! Every node grades itself, and the voters publish their grades in their probes. A grade has consequences
 //! only in comparison with another grade, so nothing happens while all members are equally slow.
 
+use super::probes::VALID_FOR;
 use crate::consensus::driver::{Driver, Host, ReadRefusal};
 use protocol::proto::replica::{Condition, Fitness};
 use raft::{Instant, NodeId, Role};
@@ -161,7 +162,7 @@ impl<H: Host> Driver<H> {
 
     /// Returns what another voter has just said about itself.
     pub(super) fn fitness_of(&self, now: Instant, voter: NodeId) -> Option<Fitness> {
-        self.probes.report_within(now, voter, self.stall_time())?.fitness
+        self.probes.report(now, voter, self.stall_time())?.fitness
     }
 
     /// Returns what this node tells a peer about itself.
@@ -200,13 +201,17 @@ impl<H: Host> Driver<H> {
             || if status.membership.is_voter(status.id) {
                 self.probes.has_replied_within(now, member, self.stall_time())
             } else {
-                self.probes.report(now, member).is_some()
+                self.probes.report(now, member, VALID_FOR).is_some()
             }
     }
 
     /// Only the sender of a packet notices its loss, so both ends of a link have a say.
     fn is_link_poor(&self, now: Instant, peer: NodeId) -> bool {
         self.fitness.symptoms.poor_links.contains(&peer)
-            || self.probes.report(now, peer).and_then(|report| report.fitness).is_some_and(|it| it.is_link_poor)
+            || self
+                .probes
+                .report(now, peer, VALID_FOR)
+                .and_then(|report| report.fitness)
+                .is_some_and(|it| it.is_link_poor)
     }
 }

@@ -17,6 +17,7 @@
 //! If the driver has chosen the target, it gives up sooner, and tries another voter if it must hand over.
 
 use super::fitness::{Grade, Streak};
+use super::probes::VALID_FOR;
 use super::{Choice, PendingTransfer, TransferRefusal};
 use crate::consensus::driver::{Driver, Host};
 use protocol::proto::replica::Condition;
@@ -196,7 +197,9 @@ impl<H: Host> Driver<H> {
 
     fn preferred_voter(&mut self, now: Instant, own: Grade) -> Option<NodeId> {
         let is_fit = |peer: &PeerProgress| {
-            self.probes.report(now, peer.id).is_some_and(|report| report.can_lead && report.commit_time.is_some())
+            self.probes
+                .report(now, peer.id, VALID_FOR)
+                .is_some_and(|report| report.can_lead && report.commit_time.is_some())
                 && self.expected_grade(now, peer.id).is_some_and(|grade| grade <= own)
         };
         let fit: Vec<PeerProgress> = self.voters_that_keep_up().filter(is_fit).collect();
@@ -253,7 +256,7 @@ impl<H: Host> Driver<H> {
     pub(super) fn successor(&self, now: Instant, excluded: &[NodeId]) -> Option<NodeId> {
         // A voter that has just restarted has not reported yet, and is often the best choice.
         let may_lead = |peer: &PeerProgress| {
-            let has_objected = self.probes.report(now, peer.id).is_some_and(|report| !report.can_lead);
+            let has_objected = self.probes.report(now, peer.id, VALID_FOR).is_some_and(|report| !report.can_lead);
             self.has_just_responded(peer) && !has_objected && !excluded.contains(&peer.id)
         };
         self.best_of(now, &self.voters_that_keep_up().filter(may_lead).collect::<Vec<_>>())

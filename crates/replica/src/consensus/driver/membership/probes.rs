@@ -14,7 +14,7 @@ use std::time::Duration;
 
 pub(super) const PROBE_INTERVAL: Duration = HOUSEKEEPING_INTERVAL;
 /// A report or a reply counts for this long, so that a single lost probe changes nothing.
-const VALID_FOR: Duration = Duration::from_millis(3500);
+pub(super) const VALID_FOR: Duration = Duration::from_millis(3500);
 /// The number of round trips that are kept for each peer.
 const ROUND_TRIPS_MAX: usize = 10;
 /// A probe reports a result only after this many round trips, because the first ones of a node are slow.
@@ -48,12 +48,8 @@ impl Probes {
         self.peers.entry(peer).or_default().report = None;
     }
 
-    /// Returns a peer's latest report, unless it is too old.
-    pub(super) fn report(&self, now: Instant, peer: NodeId) -> Option<Report> {
-        self.report_within(now, peer, VALID_FOR)
-    }
-
-    pub(super) fn report_within(&self, now: Instant, peer: NodeId, age_max: Duration) -> Option<Report> {
+    /// Returns a peer's latest report, unless it is older than `age_max`.
+    pub(super) fn report(&self, now: Instant, peer: NodeId, age_max: Duration) -> Option<Report> {
         let (at, report) = self.peers.get(&peer)?.report?;
         (now.since(at) <= age_max).then_some(report)
     }
@@ -147,7 +143,7 @@ impl<H: Host> Driver<H> {
     /// this node serves as an estimate.
     pub(super) fn commit_time_of(&self, now: Instant, peer: NodeId) -> Option<Duration> {
         let through_this_node = || Some(self.probes.round_trip(peer)? + self.commit_time(now, 1)?);
-        self.probes.report(now, peer).and_then(|report| report.commit_time).or_else(through_this_node)
+        self.probes.report(now, peer, VALID_FOR).and_then(|report| report.commit_time).or_else(through_this_node)
     }
 
     /// Estimates a commit as one write to the disk, and one round trip to the closest majority.
