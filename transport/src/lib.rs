@@ -28,7 +28,7 @@ pub use client::renewal::Renewal;
 pub use client::requests::{Drain, value_bytes};
 pub use client::watch::{EncodedWatchEvent, WatchFrame, WatchResponder};
 pub use client::watch_stream::{REVISION_BYTES_MAX, WatchError, WatchStream};
-pub use peer::introduction::Introductions;
+pub use peer::introduction::{FORMAT_MIN, Introductions};
 pub use peer::memory::{Link, MemoryHub, MemoryTransport, Pending};
 pub use peer::snapshot::fetch::{FetchConfig, FetchError, FetchedSnapshot, SnapshotClient};
 pub use peer::snapshot::{

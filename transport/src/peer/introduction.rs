@@ -11,7 +11,7 @@ use raft::NodeId;
 use std::io;
 
 /// The peer protocol assumes that every member supports this format of the log and the state.
-const FORMAT_MIN: u32 = 8;
+pub const FORMAT_MIN: u32 = 8;
 
 /// Decides whether to accept the peers that connect, and receives their verdicts on this node.
 pub trait Introductions: Send + Sync + 'static {

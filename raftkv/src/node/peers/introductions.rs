@@ -17,6 +17,9 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use transport::Introductions;
 
+// The leader raises the format this far without asking, because the links refuse the peers that lack it.
+const _: () = assert!(transport::FORMAT_MIN == storage::format::STATE_FORMAT_SERVED);
+
 /// What a node knows of its own data directory and of its peers' directories.
 #[derive(Clone)]
 pub(crate) struct Directories {
