@@ -165,7 +165,7 @@ async fn copy(client: &Client, arguments: MigrateArguments, globals: &Globals) -
         let line = format!("{:<8} {}", finding.level, finding.text);
         if arguments.dry_run { print_result(globals, line, &json!(finding))? } else { print_stderr(&line) }
     }
-    if preflight.has_finished() {
+    if preflight.has_finished {
         let next = "use this cluster, and stop etcd if it is still running; another migration needs a new cluster";
         return Err(
             Failure::new(Code::Unsafe, "the migration has already finished, and nothing was changed").with_next(next)

@@ -65,7 +65,7 @@ impl Notes {
         self.0.password_ids.get(user).copied()
     }
 
-    /// The description of etcd, which is empty if a version before format 7 has started the migration.
+    /// The description of etcd, which is empty if an older version has started the migration.
     pub(super) fn source(&self) -> Source {
         self.get(SOURCE, "").and_then(|note| Source::decode(note).ok()).unwrap_or_default()
     }

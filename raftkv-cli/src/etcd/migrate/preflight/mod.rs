@@ -27,11 +27,11 @@ use protocol::migration::fence::is_fence;
 use protocol::proto::control::{Attempt, NodeSettings, Phase, Source, Stage};
 use serde::Serialize;
 
-const FINISHED: &str = "the migration into this cluster has already finished, so nothing is left to copy";
-
 /// The report, and what the migration needs from it.
 pub(crate) struct Preflight {
     pub(crate) findings: Vec<Finding>,
+    /// Whether the migration into this cluster has already finished.
+    pub(crate) has_finished: bool,
     pub(super) scope: Scope,
     pub(super) source: Source,
     pub(super) guards: Guards,
@@ -73,6 +73,7 @@ impl Preflight {
         };
         let mut report = Preflight {
             findings: Vec::new(),
+            has_finished: false,
             scope,
             source: Source::default(),
             guards: Guards::default(),
@@ -89,7 +90,7 @@ impl Preflight {
         let notes = Notes::read(client).await?;
         // etcd may be stopped by now, and a node of this cluster may respond at its address.
         if notes.migration().is_some_and(|it| it.phase() == Phase::Finished) && first_key(client).await?.is_some() {
-            report.error(FINISHED);
+            report.finished();
             return Ok(report);
         }
         etcd.find_member().await?;
@@ -119,9 +120,9 @@ impl Preflight {
         Ok(report)
     }
 
-    /// Whether the migration has finished.
-    pub(crate) fn has_finished(&self) -> bool {
-        self.findings.iter().any(|finding| finding.text == FINISHED)
+    fn finished(&mut self) {
+        self.has_finished = true;
+        self.error("the migration into this cluster has already finished, so nothing is left to copy");
     }
 
     pub(crate) fn errors(&self) -> u64 {
@@ -215,7 +216,7 @@ impl Preflight {
         let stage = notes.attempt().stage();
         let revision = notes.revision();
         if is_new && (notes.attempt().has_opened() || (is_same && revision >= self.revision)) {
-            self.error(FINISHED);
+            self.finished();
         } else if is_new && let Some(key) = first_key(client).await? {
             self.error(format!("this cluster has keys, such as {key}, but it must be empty; delete them if no program needs them, or create a new cluster"));
         } else if is_new && !client.list_leases(0).await?.leases.is_empty() {
