@@ -53,7 +53,7 @@ impl Log {
             self.keys = end.min(self.keys + COMMANDS_PER_ENTRY);
             self.index += 1;
             let (term, index) = (Term(1), LogIndex(self.index));
-            entries.push(Entry { term, index, kind: EntryKind::Command, payload: self.encoder.take() });
+            entries.push(Entry { term, index, kind: EntryKind::Command, payload: self.encoder.take(None) });
         }
         entries
     }

@@ -130,7 +130,7 @@ fn puts(round: u64) -> Vec<Entry> {
         for put in number * PUTS_PER_ENTRY..(number + 1) * PUTS_PER_ENTRY {
             encoder.push(&Command::Put(Put::new(&key(put), &[b'v'; 256])));
         }
-        Entry { term: Term(1), index: LogIndex(number + 1), kind: EntryKind::Command, payload: encoder.take() }
+        Entry { term: Term(1), index: LogIndex(number + 1), kind: EntryKind::Command, payload: encoder.take(None) }
     };
     (round * entries..(round + 1) * entries).map(entry).collect()
 }

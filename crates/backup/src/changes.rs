@@ -23,7 +23,7 @@ pub fn seal(name: &str, body: &[u8], recipients: Option<&Recipients>) -> io::Res
     let mut file = Vec::with_capacity(body.len() + body.len() / 1024 + 4096);
     match recipients {
         Some(recipients) => {
-            let mut encrypted = recipients.encrypt(&mut file)?;
+            let mut encrypted = recipients.encrypt(None, &mut file)?;
             write(&mut encrypted)?;
             encrypted.finish()?;
         }

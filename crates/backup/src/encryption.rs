@@ -37,31 +37,21 @@ impl Recipients {
         let parsed = keys.iter().map(|key| recipient(key.trim())).collect::<Option<_>>();
         let recipients =
             Recipients(parsed.ok_or("not an age public key (age1…); print the public key with `age-keygen -y FILE`")?);
-        recipients.encrypt(io::sink()).map_err(|cause| cause.to_string())?;
+        recipients.encrypt(None, io::sink()).map_err(|cause| cause.to_string())?;
         Ok(recipients)
     }
 
-    /// Begins an encrypted file.
+    /// Begins an encrypted file. A lineage stays readable without a key.
     ///
     /// # Errors
     /// When writing fails.
-    pub fn encrypt<W: Write>(&self, out: W) -> io::Result<Encrypted<W>> {
-        encrypt_for(self.0.iter().map(|recipient| &**recipient), out)
-    }
-
-    /// Like [`encrypt`](Recipients::encrypt), and leaves the lineage readable without a key.
-    pub fn encrypt_with_lineage<W: Write>(&self, lineage: Lineage, out: W) -> io::Result<Encrypted<W>> {
+    pub fn encrypt<W: Write>(&self, lineage: Option<Lineage>, out: W) -> io::Result<Encrypted<W>> {
         let mut others = self.0.iter().map(|recipient| &**recipient);
-        let first = others.next().map(|recipient| Labelled { recipient, lineage });
-        encrypt_for(
-            first.iter().map(|first| first as &dyn Recipient).chain(others.map(|other| other as &dyn Recipient)),
-            out,
-        )
+        let first = lineage.and_then(|lineage| Some(Labelled { recipient: others.next()?, lineage }));
+        let recipients =
+            first.iter().map(|first| first as &dyn Recipient).chain(others.map(|other| other as &dyn Recipient));
+        Encryptor::with_recipients(recipients).map_err(|cause| io::Error::other(cause.to_string()))?.wrap_output(out)
     }
-}
-
-fn encrypt_for<'r, W: Write>(recipients: impl Iterator<Item = &'r dyn Recipient>, out: W) -> io::Result<Encrypted<W>> {
-    Encryptor::with_recipients(recipients).map_err(|cause| io::Error::other(cause.to_string()))?.wrap_output(out)
 }
 
 /// A recipient that puts the lineage in front of its own stanzas.

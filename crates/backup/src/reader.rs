@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn an_encrypted_file_opens_with_its_key_however_that_was_saved() {
         let (key, mut encrypted) = (age::pq::Identity::generate(), Vec::new());
-        let mut out = Recipients::parse(&[key.to_public().to_string()]).unwrap().encrypt(&mut encrypted).unwrap();
+        let mut out = Recipients::parse(&[key.to_public().to_string()]).unwrap().encrypt(None, &mut encrypted).unwrap();
         out.write_all(&snapshot_of(&[("a", vec![1; 20])])).unwrap();
         out.finish().unwrap();
         assert!(matches!(verify(&encrypted), Err(ReadError::Encrypted)));

@@ -65,7 +65,8 @@ fn state() -> StateMachine<MemoryEngine> {
     for (index, commands) in [(1, &[Command::RaiseFormat { to: STATE_FORMAT }][..]), (2, &leases)] {
         let mut batch = BatchEncoder::new();
         commands.iter().for_each(|command| batch.push(command));
-        let entry = Entry { term: Term(1), index: LogIndex(index), kind: EntryKind::Command, payload: batch.take() };
+        let entry =
+            Entry { term: Term(1), index: LogIndex(index), kind: EntryKind::Command, payload: batch.take(None) };
         machine.apply_all(&[entry], &mut Vec::new()).unwrap();
     }
     machine

@@ -144,7 +144,7 @@ mod tests {
             let mut encoder = BatchEncoder::new();
             encoder.push(&Command::Put(Put::new(b"k", b"v")));
             let entry =
-                Entry { term: Term(1), index: LogIndex(index), kind: EntryKind::Command, payload: encoder.take() };
+                Entry { term: Term(1), index: LogIndex(index), kind: EntryKind::Command, payload: encoder.take(None) };
             machine.apply_all(&[entry], &mut Vec::new()).unwrap();
             applied.shared.publish(&machine);
             applied.notify();

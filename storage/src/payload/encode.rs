@@ -245,26 +245,12 @@ impl BatchEncoder {
         if self.count == 0 { 0 } else { self.buffer.len() }
     }
 
-    /// Returns the finished batch without a time, and empties the encoder.
+    /// Returns the finished batch, and empties the encoder. `time_ms` is the cluster's time in milliseconds since 1970.
     ///
     /// # Panics
     ///
     /// If the batch is empty: an entry without commands must not be proposed.
-    pub fn take(&mut self) -> Bytes {
-        self.finish(None)
-    }
-
-    /// Returns the finished batch with the cluster's time in milliseconds since 1970, and empties
-    /// the encoder.
-    ///
-    /// # Panics
-    ///
-    /// If the batch is empty.
-    pub fn take_at(&mut self, time_ms: u64) -> Bytes {
-        self.finish(Some(time_ms))
-    }
-
-    fn finish(&mut self, time_ms: Option<u64>) -> Bytes {
+    pub fn take(&mut self, time_ms: Option<u64>) -> Bytes {
         assert!(self.count > 0, "a batch without commands was asked for");
         let skipped = if time_ms.is_some() { 0 } else { TIME_BYTES };
         let header = &mut self.buffer[skipped..BATCH_HEADER_BYTES];

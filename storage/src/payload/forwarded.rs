@@ -70,7 +70,7 @@ mod tests {
         batch.append_forwarded(&renewal, ForwardTag { process: 9, number: 1 });
         let [process, number, id] = [9_u64, 1, 3].map(u64::to_be_bytes);
         let command = [&26_u32.to_be_bytes()[..], &[16], &process, &number, &[6], &id].concat();
-        assert!(batch.take_at(5).ends_with(&command));
+        assert!(batch.take(Some(5)).ends_with(&command));
     }
 
     #[test]
@@ -81,7 +81,7 @@ mod tests {
         batch.append_forwarded(&revocation, ForwardTag { process: 9, number: 1 });
         let [tag, inner] = [&[9_u64, 1][..], &[4, 6, 5, 3]].map(|all| all.iter().flat_map(|it| it.to_be_bytes()));
         let command: Vec<u8> = [0, 0, 0, 50, 18].into_iter().chain(tag).chain([7]).chain(inner).collect();
-        let payload = batch.take_at(5);
+        let payload = batch.take(Some(5));
         assert!(payload.ends_with(&command));
 
         let [split] = &EncodedCommand::split(&payload).unwrap()[..] else { panic!("there is one command") };
@@ -102,7 +102,7 @@ mod tests {
                 None => tagged.append_encoded(command),
             }
         }
-        let (plain, tagged) = (plain.take(), tagged.take_at(5));
+        let (plain, tagged) = (plain.take(None), tagged.take(Some(5)));
         assert!(BatchDecoder::new(&tagged).eq(BatchDecoder::new(&plain)));
         assert!(ForwardTag::of_batch(&tagged).eq(tags));
         assert_eq!(EncodedCommand::split(&plain).unwrap(), commands);
@@ -113,7 +113,7 @@ mod tests {
             assert_eq!((split.work_kind(), split.is_growth()), (command.work_kind(), command.is_growth()));
             again.append_encoded(split);
         }
-        assert_eq!(again.take_at(5), tagged);
+        assert_eq!(again.take(Some(5)), tagged);
         for length in 0..tagged.len() {
             assert!(EncodedCommand::split(&tagged.slice(..length)).is_err(), "{length} bytes");
         }

@@ -103,7 +103,7 @@ fn encode(commands: &[Command<'_>]) -> Bytes {
     for command in commands {
         encoder.push(command);
     }
-    encoder.take()
+    encoder.take(None)
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn every_command_in_a_session_can_be_decoded() {
             let mut encoder = BatchEncoder::new();
             let encoded = EncodedCommand::of(&command, Some(call));
             encoder.append_encoded(&encoded);
-            let payload = encoder.take();
+            let payload = encoder.take(None);
             let items: Vec<_> = BatchDecoder::new(&payload).collect();
             assert_eq!(items, [Ok(BatchItem { session: Some(call), user: None, owner: None, command })]);
         }
@@ -171,7 +171,7 @@ fn a_command_can_be_sent_by_a_user() {
             assert_eq!(encoded.work_kind(), plain.work_kind());
             let mut encoder = BatchEncoder::new();
             encoder.append_encoded(&encoded);
-            let payload = encoder.take();
+            let payload = encoder.take(None);
             let items: Vec<_> = BatchDecoder::new(&payload).collect();
             assert_eq!(items, [Ok(BatchItem { session, user: Some("ann"), owner: None, command })]);
         }
@@ -194,7 +194,7 @@ fn the_encoding_of_users_and_roles_is_fixed() {
         &[1, 0, 0, 0, 2, 5, 0, 0, 0, 1, b'a', 0, 0, 0, 1, b'b', 2, 0, 0, 0, 0][..],
         &[2, 0, 0, 0, 1, b's', 0, 0, 0, 5, 1, 0, 0, 0, 0][..],
     ];
-    assert_eq!(encoder.take(), expected.concat());
+    assert_eq!(encoder.take(None), expected.concat());
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn damaged_rows_of_users_and_roles_are_refused() {
     let mut encoder = BatchEncoder::new();
     let rows = vec![AccessRow::Role(String::new(), None)];
     encoder.push(&Command::ChangeAccess(AccessChange { seen: 0, is_on: false, rows }));
-    let payload = encoder.take();
+    let payload = encoder.take(None);
     assert_eq!(BatchDecoder::new(&payload).next(), Some(Err(InvalidCommand::Name.into())));
 }
 
@@ -220,12 +220,12 @@ fn damaged_rows_of_users_and_roles_are_refused() {
 fn the_encoder_is_empty_after_take() {
     let mut encoder = BatchEncoder::new();
     encoder.push(&put(b"a", b"1"));
-    let first = encoder.take();
+    let first = encoder.take(None);
     assert!(encoder.is_empty());
     assert_eq!(encoder.bytes_len(), 0);
     encoder.push(&put(b"a", b"1"));
     assert_eq!(encoder.count(), 1);
-    assert_eq!(encoder.take(), first);
+    assert_eq!(encoder.take(None), first);
 }
 
 #[test]
@@ -292,7 +292,7 @@ fn the_encoding_of_commands_of_format_4_is_fixed() {
     let mut encoder = BatchEncoder::new();
     encoder.append_encoded(&encoded);
     let expected = [&small(33)[..], &[11], &number(1), &number(2), &number(3), &number(4)].concat();
-    assert_eq!(encoder.take()[5..], expected);
+    assert_eq!(encoder.take(None)[5..], expected);
 }
 
 #[test]
@@ -331,7 +331,7 @@ fn a_command_truncated_anywhere_is_invalid() {
         for call in [None, Some(SessionCall { session: 1, sequence: 2, oldest: 0 })] {
             let mut encoder = BatchEncoder::new();
             encoder.append_encoded(&EncodedCommand::of(&command, call));
-            let whole = encoder.take();
+            let whole = encoder.take(None);
             for length in 0..whole.len() - 9 {
                 let header = [&[1, 0, 0, 0, 1][..], &u32::try_from(length).unwrap().to_be_bytes()].concat();
                 let cut = [&header[..], &whole[9..9 + length]].concat();
@@ -535,11 +535,11 @@ fn a_batch_with_a_time_has_it_after_the_version() {
     let raise = Command::RaiseFormat { to: 3 };
     let mut encoder = BatchEncoder::new();
     encoder.push(&raise);
-    let timed = encoder.take_at(0x0102_0304_0506_0708);
+    let timed = encoder.take(Some(0x0102_0304_0506_0708));
     let command = [&[0, 0, 0, 21, KIND_RAISE_FORMAT][..], &[0; 16], &[0, 0, 0, 3]].concat();
     assert_eq!(timed[..], [&[2, 1, 2, 3, 4, 5, 6, 7, 8, 0, 0, 0, 1][..], &command].concat());
     encoder.push(&raise);
-    let plain = encoder.take();
+    let plain = encoder.take(None);
     assert_eq!(plain[..], [&[1, 0, 0, 0, 1][..], &command].concat());
     for (batch, time_ms) in [(timed, Some(0x0102_0304_0506_0708)), (plain, None)] {
         let decoder = BatchDecoder::new(&batch);

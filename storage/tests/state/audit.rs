@@ -44,7 +44,7 @@ impl Log {
     fn command(&mut self, command: &Command<'_>) -> u64 {
         let mut batch = BatchEncoder::new();
         batch.push(command);
-        self.add(EntryKind::Command, batch.take());
+        self.add(EntryKind::Command, batch.take(None));
         self.machine.revision()
     }
 

@@ -10,10 +10,7 @@ use raftkv_storage::state::{Engine, MemoryEngine, NewStart, Outcome, StateError,
 fn batch(index: u64, command: &Command<'_>, time_ms: Option<u64>) -> Entry {
     let mut encoder = BatchEncoder::new();
     encoder.push(command);
-    let payload: Bytes = match time_ms {
-        Some(time_ms) => encoder.take_at(time_ms),
-        None => encoder.take(),
-    };
+    let payload: Bytes = encoder.take(time_ms);
     Entry { term: Term(1), index: LogIndex(index), kind: EntryKind::Command, payload }
 }
 

@@ -432,7 +432,7 @@ fn write_up_to(machine: &mut StateMachine<RocksEngine>, to: u64) {
         for revision in first..=to.min(first + 499) {
             encoder.push(&Command::Put(Put::new(key_of(revision).as_bytes(), &value_of(revision))));
         }
-        let entry = Entry { term: Term(1), index, kind: EntryKind::Command, payload: encoder.take() };
+        let entry = Entry { term: Term(1), index, kind: EntryKind::Command, payload: encoder.take(None) };
         machine.apply_all(&[entry], &mut Vec::new()).unwrap();
     }
 }

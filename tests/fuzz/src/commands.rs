@@ -14,7 +14,7 @@ pub fn check(input: &[u8]) {
     for item in BatchDecoder::new(input).flatten() {
         let mut batch = BatchEncoder::new();
         batch.append_encoded(&encode(&item));
-        let payload = batch.take_at(TIME_MS);
+        let payload = batch.take(Some(TIME_MS));
         assert_eq!(BatchDecoder::new(&payload).collect::<Vec<_>>(), [Ok(item)]);
     }
     let mut state = State::new();
@@ -47,7 +47,7 @@ pub fn samples() -> Vec<Vec<u8>> {
     let batch_of = |commands: &[EncodedCommand]| {
         let mut batch = BatchEncoder::new();
         commands.iter().for_each(|command| batch.append_encoded(command));
-        batch.take_at(TIME_MS + 6000).to_vec()
+        batch.take(Some(TIME_MS + 6000)).to_vec()
     };
     commands.chunks(1).chain([&commands[..]]).map(batch_of).collect()
 }

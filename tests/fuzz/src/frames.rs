@@ -68,7 +68,7 @@ fn execute(state: &mut State, request: Request) {
     if let Some(Write { command, asked }) = write_of(&request) {
         let mut batch = BatchEncoder::new();
         batch.append_encoded(&command);
-        let outcomes = state.apply(batch.take_at(TIME_MS)).expect("no request stops the state machine");
+        let outcomes = state.apply(batch.take(Some(TIME_MS))).expect("no request stops the state machine");
         let outcome = outcomes.into_iter().next().expect("the command has an outcome");
         assert!(!matches!(outcome, Outcome::Invalid { .. }), "{request:?} was accepted: {outcome:?}");
         let (index, revision) = (state.machine.applied().index, state.machine.revision());

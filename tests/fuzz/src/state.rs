@@ -24,13 +24,13 @@ impl State {
         let mut batch = BatchEncoder::new();
         for to in state.machine.format() + 1..=STATE_FORMAT {
             batch.push(&Command::RaiseFormat { to });
-            state.apply(batch.take());
+            state.apply(batch.take(None));
         }
         batch.push(&Command::GrantLease { id: 1, ttl_ms: 5000, limits: LeaseLimits { leases_max: 4, keys_max: 4 } });
         batch.push(&Command::OpenSession { ttl_ms: 5000, sessions_max: 4, answers_max: 4 });
         batch.push(&Command::Put(Put::new(b"a", b"1")));
         batch.push(&Command::Put(Put { lease: LeaseBinding::Lease(1), ..Put::new(b"b", b"2") }));
-        state.apply(batch.take_at(TIME_MS));
+        state.apply(batch.take(Some(TIME_MS)));
         state
     }
 

@@ -5,10 +5,10 @@
 //! silent. So the addresses are dialled in parallel, each a moment after the previous one (RFC
 //! 8305), and the first connection that completes its Hello is used.
 
+use crate::quic::SERVER_NAME;
 use crate::quic::error::ConnectError;
 use crate::quic::frame::{Frame, FrameError, FrameReader};
 use crate::quic::lookup::look_up;
-use crate::quic::{Endpoint, SERVER_NAME};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use quinn::{Connection, ReadError, WriteError};
@@ -122,15 +122,6 @@ fn rank(error: &ConnectError) -> u8 {
 
 /// Runs the TLS handshake, with this side's checks of the certificate.
 pub(crate) async fn handshake(
-    endpoint: &Endpoint,
-    config: quinn::ClientConfig,
-    address: &str,
-    remote: SocketAddr,
-) -> Result<Connection, ConnectError> {
-    handshake_on(&endpoint.quic, config, address, remote).await
-}
-
-pub(crate) async fn handshake_on(
     endpoint: &quinn::Endpoint,
     config: quinn::ClientConfig,
     address: &str,
@@ -210,7 +201,7 @@ mod tests {
 
         let remotes = [silent[0].local_addr().unwrap(), silent[1].local_addr().unwrap(), answers];
         let (dialler, config) = (quic::dialler(answers).unwrap(), quic::dial_config(Protocol::Peer, &credentials));
-        let attempt = |remote| handshake(&dialler, config.clone(), "n1:1", remote);
+        let attempt = |remote| handshake(&dialler.quic, config.clone(), "n1:1", remote);
         let started = Instant::now();
         let connection = race_addresses("n1:1", &remotes, TimeLimit::new(TEST_TIMEOUT), attempt).await.unwrap();
         assert_eq!(connection.remote_address(), answers);

@@ -240,7 +240,8 @@ mod tests {
         let address = node.quic.local_addr().unwrap();
         let (dialler, config) = (quic::dialler(address).unwrap(), quic::dial_config(Protocol::Peer, &credentials));
         let accepted = async { node.quic.accept().await.unwrap().await };
-        let (ours, theirs) = tokio::join!(crate::quic::dial::handshake(&dialler, config, "n1:1", address), accepted);
+        let (ours, theirs) =
+            tokio::join!(crate::quic::dial::handshake(&dialler.quic, config, "n1:1", address), accepted);
         let (ours, theirs) = (ours.unwrap(), theirs.unwrap());
         let pinged = async {
             dialler.socket.closed_ports.send(address).unwrap();

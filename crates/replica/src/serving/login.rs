@@ -59,7 +59,7 @@ mod tests {
         let mut machine = StateMachine::open(MemoryEngine::new(), &bootstrap).unwrap();
         let mut batch = BatchEncoder::new();
         batch.push(&Command::ChangeAccess(AccessChange { seen: 0, is_on: true, rows: rows.collect() }));
-        let entry = Entry { term: Term(1), index: LogIndex(1), kind: EntryKind::Command, payload: batch.take() };
+        let entry = Entry { term: Term(1), index: LogIndex(1), kind: EntryKind::Command, payload: batch.take(None) };
         machine.apply_all(&[entry], &mut Vec::new()).unwrap();
         machine.access().clone()
     }

@@ -200,7 +200,7 @@ impl Host {
         let mut batch = BatchEncoder::new();
         batch.append_encoded(command);
         let index = LogIndex(machine.applied().index.0 + 1);
-        let entry = Entry { term: Term(1), index, kind: EntryKind::Command, payload: batch.take() };
+        let entry = Entry { term: Term(1), index, kind: EntryKind::Command, payload: batch.take(None) };
         let mut outcomes = Vec::new();
         machine.apply_all(&[entry], &mut outcomes).unwrap();
         self.state.publish(&machine);

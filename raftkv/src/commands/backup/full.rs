@@ -96,13 +96,12 @@ impl FullBackup<'_> {
             anyhow::Ok(())
         };
         let written = match self.recipients {
-            Some(recipients) => recipients
-                .encrypt_with_lineage(header.lineage(), &mut out)
-                .map_err(Into::into)
-                .and_then(|mut encrypted| {
+            Some(recipients) => {
+                recipients.encrypt(Some(header.lineage()), &mut out).map_err(Into::into).and_then(|mut encrypted| {
                     copy(&mut encrypted)?;
                     Ok(encrypted.finish().map(drop)?)
-                }),
+                })
+            }
             None => copy(&mut out),
         };
         let Hashing(hash, upload) = out;

@@ -306,7 +306,7 @@ mod tests {
         let mut machine = StateMachine::open(engine.clone(), &bootstrap).unwrap();
         let mut encoder = BatchEncoder::new();
         (2..=5).for_each(|revision: u64| encoder.push(&Command::Put(Put::new(b"k", &revision.to_be_bytes()))));
-        let payload = encoder.take();
+        let payload = encoder.take(None);
         machine
             .apply_all(
                 &[Entry { term: Term(1), index: LogIndex(1), kind: EntryKind::Command, payload }],
@@ -360,7 +360,7 @@ mod tests {
                 Some(value) => Command::Put(Put::new(b"k", value)),
                 None => Command::DeleteRange { range, limits, previous: false },
             });
-            let (index, payload) = (LogIndex(revision - 1), encoder.take());
+            let (index, payload) = (LogIndex(revision - 1), encoder.take(None));
             machine
                 .apply_all(&[Entry { term: Term(1), index, kind: EntryKind::Command, payload }], &mut Vec::new())
                 .unwrap();

@@ -78,7 +78,7 @@ pub(crate) fn entries_from(first: u64, batches: &[Vec<Owned>]) -> Vec<Entry> {
     let mut entry = |(index, batch): (u64, &Vec<Owned>)| {
         let kind = if batch.is_empty() { EntryKind::Noop } else { EntryKind::Command };
         batch.iter().for_each(|command| encoder.push(&command.borrow()));
-        let payload = if batch.is_empty() { Bytes::new() } else { encoder.take() };
+        let payload = if batch.is_empty() { Bytes::new() } else { encoder.take(None) };
         Entry { term: Term(1 + index / 7), index: LogIndex(index), kind, payload }
     };
     (first..).zip(batches).map(&mut entry).collect()
@@ -99,8 +99,8 @@ pub(crate) fn batch_entry(index: u64, time_ms: Option<u64>, commands: &[EncodedC
     commands.iter().for_each(|command| encoder.append_encoded(command));
     let payload = match time_ms {
         _ if commands.is_empty() => Bytes::new(),
-        Some(time_ms) => encoder.take_at(time_ms),
-        None => encoder.take(),
+        Some(time_ms) => encoder.take(Some(time_ms)),
+        None => encoder.take(None),
     };
     let kind = if commands.is_empty() { EntryKind::Noop } else { EntryKind::Command };
     Entry { term: Term(1 + index / 7), index: LogIndex(index), kind, payload }

@@ -28,7 +28,7 @@ impl Renewals {
         }
         let mut batch = BatchEncoder::new();
         batch.append_encoded(&request.command);
-        let (payload, is_excused) = (batch.take(), Arc::<AtomicBool>::default());
+        let (payload, is_excused) = (batch.take(None), Arc::<AtomicBool>::default());
         for item in BatchDecoder::new(&payload).flatten() {
             let Command::KeepLeaseAlive { id } = item.command else { unreachable!("{item:?} is a renewal") };
             self.0.push(Received { lease: id, after, is_excused: is_excused.clone() });

@@ -78,7 +78,7 @@ impl Cluster {
         let mut batch = BatchEncoder::new();
         batch.append_encoded(command);
         let index = self.machine.applied().index.next();
-        let entry = Entry { term: Term(1), index, kind: EntryKind::Command, payload: batch.take_at(self.now_ms) };
+        let entry = Entry { term: Term(1), index, kind: EntryKind::Command, payload: batch.take(Some(self.now_ms)) };
         let mut applied = Vec::new();
         self.machine.apply_all(&[entry], &mut applied).unwrap();
         applied.remove(0).results.remove(0)

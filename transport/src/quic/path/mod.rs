@@ -133,10 +133,10 @@ impl Path {
         remote: SocketAddr,
     ) -> Result<Connection, ConnectError> {
         match self {
-            Path::Udp(endpoint) => dial::handshake(endpoint, config, address, remote).await,
+            Path::Udp(endpoint) => dial::handshake(&endpoint.quic, config, address, remote).await,
             Path::Tunnel { quic, open } => tokio::select! {
                 biased;
-                connection = dial::handshake_on(quic, config, address, remote) => connection,
+                connection = dial::handshake(quic, config, address, remote) => connection,
                 reason = ended(open.clone()) => Err(ConnectError::Unreachable { address: address.to_owned(), reason }),
             },
         }

@@ -81,7 +81,7 @@ impl<H: Host> Driver<H> {
         }
         let DriverSizes { expired_max, expired_keys_max, .. } = self.sizes;
         let expire = Command::Expire { leases_max: expired_max, sessions_max: expired_max, keys_max: expired_keys_max };
-        match self.propose_internal(now, &expire) {
+        match self.propose_internal(now, &expire, None) {
             Some(position) => {
                 self.expiry = LeaseExpiry { in_flight: Some(InFlightExpiry { term, position }), retry_at: None };
             }

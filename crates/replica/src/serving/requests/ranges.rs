@@ -284,7 +284,7 @@ mod tests {
         for (key, value) in [("a", "5"), ("b", "4"), ("c", "3"), ("d", "2"), ("e", "1"), ("b", "4")] {
             encoder.push(&Command::Put(Put::new(key.as_bytes(), value.as_bytes())));
         }
-        let payload = encoder.take();
+        let payload = encoder.take(None);
         let entry = Entry { term: Term(1), index: LogIndex(1), kind: EntryKind::Command, payload };
         machine.apply_all(&[entry], &mut Vec::new()).unwrap();
         machine.reader()

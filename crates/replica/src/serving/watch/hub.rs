@@ -321,7 +321,7 @@ mod tests {
     fn apply_one(machine: &mut StateMachine<MemoryEngine>, index: u64, command: &Command<'_>) {
         let mut encoder = BatchEncoder::new();
         encoder.push(command);
-        let payload = encoder.take();
+        let payload = encoder.take(None);
         let entry = Entry { term: Term(1), index: LogIndex(index), kind: EntryKind::Command, payload };
         machine.apply_all(&[entry], &mut Vec::new()).unwrap();
     }

@@ -220,7 +220,7 @@ mod tests {
         batch.push(&Command::Put(Put::new(b"a", b"1")));
         batch.push(&Command::Put(Put::new(b"b", b"2")));
         batch.push(&Command::Compact { revision: 1 });
-        let entry = Entry { term: Term(2), index: LogIndex(9), kind: EntryKind::Command, payload: batch.take() };
+        let entry = Entry { term: Term(2), index: LogIndex(9), kind: EntryKind::Command, payload: batch.take(None) };
         let row = row(&entry);
         assert_eq!((row.index, row.term, row.kind), (9, 2, "commands"));
         assert_eq!(row.commands, BTreeMap::from([("compact", 1), ("put", 2)]));

@@ -25,7 +25,7 @@ impl Cluster {
         let mut batch = BatchEncoder::new();
         commands.iter().for_each(|command| batch.push(command));
         let index = LogIndex(self.index() + 1);
-        self.log.push(Entry { index, term: Term(1), kind: EntryKind::Command, payload: batch.take_at(now_ms) });
+        self.log.push(Entry { index, term: Term(1), kind: EntryKind::Command, payload: batch.take(Some(now_ms)) });
     }
 
     fn write(&mut self, now_ms: u64, count: u64) {

@@ -75,7 +75,7 @@ impl Steps {
         let mut batch = BatchEncoder::new();
         batch.push(command);
         let index = self.machine.applied().index.next();
-        let entry = Entry { term: Term(1), index, kind: EntryKind::Command, payload: batch.take_at(self.time_ms) };
+        let entry = Entry { term: Term(1), index, kind: EntryKind::Command, payload: batch.take(Some(self.time_ms)) };
         let mut applied = Vec::new();
         self.machine.apply_all(&[entry], &mut applied).context(CANNOT_WRITE)?;
         Ok(applied.pop().and_then(|mut entry| entry.results.pop()).expect("the entry has one command"))

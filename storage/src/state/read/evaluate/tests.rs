@@ -17,7 +17,7 @@ fn state(puts: &[(&str, &str)]) -> StateMachine<MemoryEngine> {
     for (key, value) in puts {
         encoder.push(&Command::Put(Put::new(key.as_bytes(), value.as_bytes())));
     }
-    let entry = Entry { term: Term(1), index: LogIndex(1), kind: EntryKind::Command, payload: encoder.take() };
+    let entry = Entry { term: Term(1), index: LogIndex(1), kind: EntryKind::Command, payload: encoder.take(None) };
     machine.apply_all(&[entry], &mut Vec::new()).unwrap();
     machine
 }

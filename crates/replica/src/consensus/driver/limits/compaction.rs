@@ -165,7 +165,7 @@ impl<H: Host> Driver<H> {
                 tracing::info!(revision, "compacting old revisions");
             }
         });
-        if self.propose_internal_for(now, &Command::History(command), waiter).is_some() {
+        if self.propose_internal(now, &Command::History(command), Some(waiter)).is_some() {
             self.space.compaction.by_age_at = Some(now);
         }
     }
@@ -207,7 +207,7 @@ impl<H: Host> Driver<H> {
         let command = Command::History(HistoryCommand::CompactUnheld { revision, cause });
         // The next sample shows whether the compaction was applied. If the proposal is rejected, it
         // is repeated at that sample.
-        if self.propose_internal(now, &command).is_none() {
+        if self.propose_internal(now, &command, None).is_none() {
             return;
         }
         self.space.compaction.last_proposed = Some((revision, term));

@@ -108,7 +108,9 @@ impl<H: Host> Driver<H> {
         {
             self.dispute_clock(now, chosen.abs_diff(before.reading));
         }
-        if self.propose_internal(now, &Command::History(HistoryCommand::SetClock { offset_ms, is_confirmed })).is_some()
+        if self
+            .propose_internal(now, &Command::History(HistoryCommand::SetClock { offset_ms, is_confirmed }), None)
+            .is_some()
         {
             self.wall_clocks.recorded =
                 Some(Recorded { term, reading: chosen, offset_ms, skipped, is_confirmed, is_disputed: false });
@@ -127,7 +129,7 @@ impl<H: Host> Driver<H> {
     fn dispute_clock(&mut self, now: Instant, by_ms: u64) {
         let Some(recorded) = self.wall_clocks.recorded.filter(|it| !it.is_confirmed && !it.is_disputed) else { return };
         if by_ms > AGREEMENT_MS
-            && self.propose_internal(now, &Command::History(HistoryCommand::DisputeClock { by_ms })).is_some()
+            && self.propose_internal(now, &Command::History(HistoryCommand::DisputeClock { by_ms }), None).is_some()
         {
             self.wall_clocks.recorded = Some(Recorded { is_disputed: true, ..recorded });
             tracing::warn!(by_ms, "a clock has jumped or differs from another, so some revisions have uncertain times");

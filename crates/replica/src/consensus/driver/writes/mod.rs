@@ -137,18 +137,14 @@ impl<H: Host> Driver<H> {
     }
 
     /// Proposes an internal command of the leader as a separate entry. Returns its position, or
-    /// `None` if it is rejected.
-    pub(super) fn propose_internal(&mut self, now: Instant, command: &Command<'_>) -> Option<LogPosition> {
-        // The next leader decides from the applied state, so nobody waits for this command.
-        self.propose_internal_for(now, command, Box::new(|_| {}))
-    }
-
-    pub(super) fn propose_internal_for(
+    /// `None` if it is rejected. Most such commands need no waiter, because the next leader decides from the applied state.
+    pub(super) fn propose_internal(
         &mut self,
         now: Instant,
         command: &Command<'_>,
-        waiter: WriteWaiter,
+        waiter: Option<WriteWaiter>,
     ) -> Option<LogPosition> {
+        let waiter = waiter.unwrap_or_else(|| Box::new(|_| {}));
         self.propose_separately(now, |driver| {
             driver.proposals.collect_internal(command, false, waiter);
             driver.propose_batch(now);

@@ -59,10 +59,7 @@ impl Proposals {
 
     /// Returns the payload of the next entry. Its waiters stay until the core has accepted or rejected it.
     pub(crate) fn take_payload(&mut self, time_ms: Option<u64>) -> Bytes {
-        match time_ms {
-            Some(time_ms) => self.commands.take_at(time_ms),
-            None => self.commands.take(),
-        }
+        self.commands.take(time_ms)
     }
 
     /// Anything that this node proposed at this index or later in an earlier term is gone from its log.

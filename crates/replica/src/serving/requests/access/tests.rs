@@ -29,7 +29,7 @@ impl Rig {
         let mut batch = BatchEncoder::new();
         batch.append_encoded(command);
         let index = LogIndex(self.0.applied().index.0 + 1);
-        let entry = Entry { term: Term(1), index, kind: EntryKind::Command, payload: batch.take() };
+        let entry = Entry { term: Term(1), index, kind: EntryKind::Command, payload: batch.take(None) };
         let mut outcomes = Vec::new();
         self.0.apply_all(&[entry], &mut outcomes).unwrap();
         outcomes.remove(0).results.remove(0)

@@ -157,7 +157,7 @@ impl<H: Host> Driver<H> {
             first,
             oldest: pending.lock().first_key_value().map_or(first, |(number, _)| *number),
             limits_digest,
-            batch: if batch.is_empty() { bytes::Bytes::new() } else { batch.take() },
+            batch: if batch.is_empty() { bytes::Bytes::new() } else { batch.take(None) },
             callers: std::mem::take(callers),
         };
         self.host.send_to_replica(leader, ReplicaMessage { term: term.0, body: Some(Body::Writes(writes)) })
