@@ -3,9 +3,7 @@
 
 #![expect(clippy::print_stderr, reason = "a test that cannot go on fails, and says what it met")]
 
-use crate::common::https::{request, stream};
 use crate::common::{Cluster, eventually, stderr};
-use axum::body::Body;
 use bytes::Bytes;
 use client::{Compare, NewLease, Operation, Put, Range, Scan, SortBy, Transaction, Watch, WatchEvent};
 use protocol::proto::client as wire;
@@ -281,24 +279,4 @@ async fn a_scan_takes_little_memory() {
 #[ignore = "takes minutes: make test-long"]
 async fn a_scan_of_a_gibibyte_takes_little_memory() {
     scan_is_streamed(1024).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_stalled_scan_of_large_values_is_charged_for_the_values_that_it_holds() {
-    const LARGE_BYTES: usize = 2 << 20;
-    let cluster = Cluster::start(1).await;
-    let (client, node) = (cluster.client(), &cluster.nodes[0]);
-    for number in 0..10 {
-        client.put((format!("k/{number}"), vec![b'v'; LARGE_BYTES])).await.unwrap();
-    }
-    let get = |path| hyper::Request::get(path).body(Body::empty()).unwrap();
-    let charged_bytes = async || {
-        let metrics = String::from_utf8(request(&cluster, node, get("/metrics")).await.body.to_vec()).unwrap();
-        let value = metrics.lines().find_map(|it| it.strip_prefix("raftkv_memory_part_used_bytes{part=\"scans\"} "));
-        value.unwrap().parse::<f64>().unwrap()
-    };
-    let unread = stream(&cluster, node, get("/v1/range?prefix=k/")).await;
-    eventually("the charge", async || (charged_bytes().await >= 3.0 * LARGE_BYTES as f64).then_some(())).await;
-    drop(unread);
-    eventually("its release", async || (charged_bytes().await < 1.0).then_some(())).await;
 }

@@ -1,11 +1,11 @@
 //! Streams a range to a client.
 //!
-//! The next pieces are read while the client receives the current pieces. A scan needs less than
-//! 2 MiB of memory, however large the range and however slow the client, unless its values are large.
-//! It then counts as several scans. Between reads, a scan holds no thread and no RocksDB snapshot. A scan
-//! that is not in key order holds all its key-value pairs, up to 64 MiB. For these reasons the number of
-//! scans is limited, with a lower limit for scans that are not in key order. A scan is also canceled if its
-//! client reads nothing for a long time.
+//! The next pieces are read while the client receives the current pieces. A scan holds about 2 MiB,
+//! or a few values if they are larger, however large the range and however slow the client. Between reads, a scan
+//! holds no thread and no RocksDB snapshot. A scan that is not in key order holds all its key-value
+//! pairs, up to 64 MiB. For these reasons the number of scans is limited, with a lower limit for
+//! scans that are not in key order. A scan is also canceled if its client reads nothing for a long
+//! time.
 //!
 //! Most ranges are small. A scan is therefore first attempted with the budget of a short query, on
 //! the thread that permits the read. If that is not enough, it restarts on a background thread.
@@ -41,10 +41,6 @@ pub(crate) trait ScanSink: Send + Sized + 'static {
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
 /// Pieces are read together until they have this size, because each read waits for a thread twice.
 const READ_BYTES: usize = 256 << 10;
-
-/// The results of this many reads can be in memory together: one waits for the API, one is being passed to it, and
-/// one is read meanwhile. The API itself charges the piece that it is sending.
-const READS_IN_MEMORY: usize = 3;
 
 /// A scan with a limit this high is probably a page of a long list, so it starts in the background.
 const PAGE_PAIRS_MIN: u64 = 256;
@@ -111,7 +107,6 @@ async fn send_pieces(ticket: &Ticket, request: wire::ScanRequest, sink: &mut imp
     let reader = budget.into_iter().fold(node.shared.reader(), |reader, budget| reader.with_budget(budget));
     let keys = request.range.clone().unwrap_or_default();
     let range = keys.clone();
-    let mut more_slots = ticket.account().charge(scans, 0);
     let mut reading =
         read(ticket.account().clone(), move || ScanReplies::of_sender(&reader, &sender, &range, &request));
     loop {
@@ -132,7 +127,6 @@ async fn send_pieces(ticket: &Ticket, request: wire::ScanRequest, sink: &mut imp
                 Ok(Err(QueryError::Refused(refused))) => return Err(refused.into()),
             };
         count(bytes);
-        more_slots.resize(more_slots.amount().max(READS_IN_MEMORY * bytes / scans.unit_bytes()));
         // A long scan may have been admitted before memory became short.
         if !node.pressure.has_free(READ_BYTES) && pieces.last().is_some_and(|piece| !piece.last) {
             return Err(short_of_memory().into());
