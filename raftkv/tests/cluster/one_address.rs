@@ -236,6 +236,8 @@ async fn writes_over_tcp_are_applied_exactly_once_while_nodes_fail() {
     let mut cluster = bed.start(3).await;
     let balancer = Balancer::start(api_addresses(&cluster)).await;
     let _blocked = Fault::link(&json!({"from": [CLIENT], "protocol": "udp", "port": CLIENT_PORT, "loss": 1}));
+    // The client below dials no member itself as long as the balancer happens to choose the leader.
+    assert!(cluster.connection(0).await.is_tunnelled());
     let client = Client::builder().endpoints([&balancer.address]).credentials(cluster.credentials());
     let client = client.timeout(DEADLINE).build().unwrap();
     for round in 0..4 {
