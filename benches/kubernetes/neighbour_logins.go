@@ -4,8 +4,11 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"path"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
 const (
@@ -29,7 +32,7 @@ func (l *load) enableAuth(ctx context.Context) error {
 	}
 	// etcd enables access control only if a user with the name root exists.
 	for _, user := range []string{"root", userOf(pair.Leaf)} {
-		if _, err := client.UserAdd(ctx, user, loginPassword); err != nil {
+		if _, err := client.UserAdd(ctx, user, loginPassword); err != nil && !errors.Is(err, rpctypes.ErrUserAlreadyExist) {
 			return fmt.Errorf("cannot add the user %s: %w", user, err)
 		}
 		if _, err := client.UserGrantRole(ctx, user, "root"); err != nil {

@@ -14,10 +14,10 @@ mod formats;
 pub mod fuzzing;
 mod options;
 mod output;
-mod own_keys;
 mod pending_writes;
 mod process;
 mod quoting;
+mod tokens;
 
 use commands::access::auth::AuthCommand;
 use commands::access::role::RoleCommand;

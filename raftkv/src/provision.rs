@@ -9,12 +9,16 @@
 //! The command overwrites nothing: `OUT` must be new or empty. Until everything is written, the
 //! files are in `OUT/UNFINISHED.tmp`, so a crash leaves nothing that looks complete.
 
+use crate::config::cluster_settings::RecordedSettings;
 use crate::config::{
-    BootstrapConfig, ClusterConfig, Configuration, FILE_NAME, LimitsConfig, MemberConfig, NodeConfig, RetentionConfig,
+    AccessLogConfig, BootstrapConfig, ClusterConfig, Configuration, FILE_NAME, LimitsConfig, MemberConfig, NodeConfig,
+    RetentionConfig,
 };
 use anyhow::{Context, bail};
+use backup::Inherited;
 use pki::{
-    Algorithm, Authority, ClusterId, Holder, IssuedCertificate, LEAF_VALIDITY, NewDirectory, UNFINISHED, Validity,
+    Algorithm, Authority, ClusterId, FIRST_USER, Holder, IssuedCertificate, LEAF_VALIDITY, NewDirectory, UNFINISHED,
+    Validity,
 };
 use raft::NodeId;
 use replica::cluster::address::{check_address, check_new_address, is_new_node_name};
@@ -79,6 +83,10 @@ pub fn provision(
     Founding::new(cluster, config).write(out, nodes)
 }
 
+/// The file in which a node inherits the revocation lists of its cluster.
+#[doc(hidden)]
+pub const REVOCATION_LISTS: &str = "revoked.crl";
+
 /// The description of a cluster to create.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
@@ -97,6 +105,9 @@ pub struct Founding {
     pub retention: RetentionConfig,
     /// The section `[bootstrap]` of every node.
     pub bootstrap: BootstrapConfig,
+    /// The restrictions that a restored cluster inherits.
+    #[doc(hidden)]
+    pub inherited: Inherited,
 }
 
 impl Founding {
@@ -123,6 +134,7 @@ impl Founding {
             lifetime: LEAF_VALIDITY,
             api_names: Vec::new(),
             endpoints: Vec::new(),
+            inherited: Inherited::default(),
             retention: RetentionConfig::default(),
             bootstrap: BootstrapConfig::default(),
         }
@@ -268,7 +280,7 @@ fn write_all(
     let admin = staging.join("admin");
     make_directory(&admin)?;
     let issued = authority
-        .issue_client("admin", Validity::lasting(LEAF_VALIDITY))
+        .issue_client(FIRST_USER, Validity::lasting(LEAF_VALIDITY))
         .context("cannot issue the admin certificate")?;
     write_file(&admin.join("ca.crt"), authority.certificate_pem(), 0o644)?;
     write_certificate(&admin, "client", &issued)?;
@@ -295,11 +307,14 @@ fn write_all(
                 &issued.with_context(|| format!("cannot issue {name}.crt of {}", node.name))?,
             )?;
         }
-        let config = Configuration {
+        let mut config = Configuration {
             retention: founding.retention.clone(),
             bootstrap: founding.bootstrap.clone(),
             ..node_config(cluster, node, member)
         };
+        if let Some((name, lists)) = inherit(&mut config, &founding.inherited) {
+            write_file(&folder.join(name), &lists, 0o644)?;
+        }
         config.check().map_err(|(key, problem)| anyhow::anyhow!("{key}: {problem}"))?;
         let text = config_text(&config)? + &api_section(&founding.api_names);
         Configuration::parse(&text, Path::new(FILE_NAME))?;
@@ -374,8 +389,8 @@ fn node_config(cluster: &ClusterConfig, node: &NodeSpec, member: &MemberConfig) 
 /// # Errors
 /// Fails if the node is not a member, or if an address is invalid.
 pub(crate) fn joining_files(
-    cluster: &ClusterConfig,
-    retention: &RetentionConfig,
+    RecordedSettings { cluster, retention }: &RecordedSettings,
+    inherited: &Inherited,
     members: &[MemberConfig],
     node: u64,
     has_https_certificate: bool,
@@ -408,9 +423,19 @@ pub(crate) fn joining_files(
             etcd_progress_interval_ms: None,
         },
     );
-    let config = Configuration { retention: retention.clone(), ..config };
+    let mut config = Configuration { retention: retention.clone(), ..config };
+    let lists = inherit(&mut config, inherited);
     config.check().map_err(|(key, problem)| anyhow::anyhow!("{key}: {problem}"))?;
-    Ok(vec![(FILE_NAME.to_owned(), config_text(&config)?)])
+    Ok([(FILE_NAME.to_owned(), config_text(&config)?)].into_iter().chain(lists).collect())
+}
+
+/// Gives a configuration the restrictions of its cluster. Returns the name and the contents of its file of revocation
+/// lists, if it needs one.
+fn inherit(config: &mut Configuration, inherited: &Inherited) -> Option<(String, String)> {
+    config.access_log.writes = inherited.logs_writes;
+    let lists = Some(inherited.revocation_lists.clone()).filter(|lists| !lists.is_empty())?;
+    config.tls.crl = Some(REVOCATION_LISTS.into());
+    Some((REVOCATION_LISTS.to_owned(), lists))
 }
 
 /// Loopback hosts listen on loopback only, others on all addresses. A name may have addresses of
@@ -439,7 +464,10 @@ fn config_text(config: &Configuration) -> anyhow::Result<String> {
     let mut body: toml_edit::DocumentMut =
         toml::to_string(config).context("cannot write the configuration")?.parse()?;
     // These sections have only defaults here, and callers append their own `[api]`.
-    body.retain(|section, _| !matches!(section, "api" | "resources" | "access_log"));
+    body.retain(|section, _| !matches!(section, "api" | "resources"));
+    if config.access_log == AccessLogConfig::default() {
+        body.remove("access_log");
+    }
     // These sizes follow the memory of the node's machine only if the file does not set them.
     if let Some(storage) = body["storage"].as_table_mut() {
         storage.retain(|key, _| !matches!(key, "block_cache_mib" | "write_buffer_mib"));

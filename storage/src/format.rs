@@ -22,7 +22,7 @@ pub const STATE_FORMAT_OLDEST: u32 = 2;
 pub const STATE_FORMAT_SERVED: u32 = 8;
 
 /// The newest format that this program knows.
-pub const STATE_FORMAT: u32 = 8;
+pub const STATE_FORMAT: u32 = 9;
 
 /// What the state machine does differently in one format than in another.
 #[derive(Debug, Clone, Copy)]
@@ -35,6 +35,11 @@ pub(crate) struct Rules {
     pub(crate) refuses_abandoned_revisions: bool,
     /// Commands write the row `past`, with the identity of the history and the cause of the last compaction.
     pub(crate) records_past: bool,
+    /// Records are rows of `meta`, no keys are reserved for them, and a command that names its user also names its
+    /// credential.
+    pub(crate) has_records: bool,
+    /// The denial of a command on a lease names the lease instead of one of its keys.
+    pub(crate) hides_keys_of_leases: bool,
 }
 
 impl Rules {
@@ -44,6 +49,8 @@ impl Rules {
             limits_responses: format >= 7,
             refuses_abandoned_revisions: format >= 8,
             records_past: format >= 8,
+            has_records: format >= 9,
+            hides_keys_of_leases: format >= 9,
         }
     }
 }

@@ -320,12 +320,6 @@ test("locks and the cluster's own keys are not restored", async ({ page }) => {
   await expect(value(page).getByText("A value that had a lease")).toBeVisible();
   await expect(page.locator(".history li").filter({ hasText: "Restore" })).toHaveText([/free/]);
   cluster.cli("lease", "revoke", "59");
-
-  for (const text of ["one", "two"]) cluster.cli("put", ".raftkv/test", text);
-  await page.goto(`${address.origin}/#keys?prefix=&key=.raftkv/test`);
-  await expect(value(page).getByText("The cluster's own keys")).toBeVisible();
-  await expect(restoreButtons(page)).toHaveCount(0);
-  cluster.cli("del", ".raftkv/test");
 });
 
 test("a continuous backup is shown with the age of its newest change", async ({ page }) => {

@@ -163,19 +163,16 @@ test("the leases reveal a lock if the user may not list all keys", async ({ page
   for (const prefix of ["session/", "worker"]) cluster.cli("role", "grant", "worker", "read", "--prefix", prefix);
   cluster.cli("user", "add", "alice", "--role", "worker");
   const restricted = await cluster.dashboardOf("alice");
-  cluster.cli("auth", "enable", "--become-root");
   const unlock = cluster.background("lock", "worker2");
   await visit(page, restricted, "#leases");
   await expect(locks(page)).toContainText("worker2", { timeout: 100_000 });
   unlock();
-  cluster.cli("auth", "disable");
 });
 
 test("a user sees no key without permission, and is told why", async ({ page }) => {
   cluster.cli("put", "secret", "x");
   cluster.cli("user", "add", "bob");
   const restricted = await cluster.dashboardOf("bob");
-  cluster.cli("auth", "enable", "--become-root");
   await visit(page, restricted);
   await expect(page.getByText("You do not have permission to watch all keys.")).toBeVisible();
   await page.getByRole("link", { name: "Keys" }).click();
@@ -184,7 +181,6 @@ test("a user sees no key without permission, and is told why", async ({ page }) 
   expect(await violations(page)).toEqual([]);
   cluster.cli("user", "delete", "bob");
   await expect(page.getByText("The cluster does not accept your credentials.", { exact: true })).toBeVisible();
-  cluster.cli("auth", "disable");
 });
 
 test("the loss of nodes is told in sentences, with the causes on request", async ({ page }) => {

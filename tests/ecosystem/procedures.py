@@ -76,10 +76,13 @@ def export_to_new_etcd(deployment):
     machine, host = deployment.machines[0], deployment.hosts[0]
     flags = " ".join(etcd.client_flags(machine.address, host, "/etc/etcd", port=2479))
     machine.run(f"systemd-run --service-type=notify etcd --data-dir=/var/lib/etcd/new {flags}")
-    done = deployment.shell.attempt(manual.block("--to-etcd") + deployment.shell.login)
-    assert done.returncode == 0 and "access control" in done.stdout + done.stderr, done
+    assert_fails(deployment.shell.attempt(manual.block("--to-etcd")), "access control")
+    new_etcdctl = etcd.etcdctl([host], port=2479)
+    for command in [f"user add root:{manual.ROOT_PASSWORD}", "user grant-role root root", "auth enable"]:
+        run(*new_etcdctl, *command.split())
+    deployment.shell.run(manual.block("--to-etcd") + deployment.shell.login)
     everything = ["get", "--prefix", ""]
-    exported = run(*etcd.etcdctl([host], port=2479), *everything)
+    exported = run(*new_etcdctl, AS_ROOT, *everything)
     assert exported == run(*deployment.etcdctl, AS_ROOT, *everything)
 
 

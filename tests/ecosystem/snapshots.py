@@ -176,7 +176,8 @@ def restore_both(version, name):
     run(TOOLS / restorer / "etcdctl", "snapshot", "restore", snapshot, f"--data-dir={restored}")
     shutil.rmtree(out, ignore_errors=True)
     node = f"n1={HOST}:{RAFTKV_PORT}"
-    run("raftkv", "restore", snapshot, "--bump-revision=0", "--dir", out, "--node", node)
+    options = ["--bump-revision=0", "--allow-unknown"]
+    run("raftkv", "restore", snapshot, *options, "--dir", out, "--node", node)
     files = {"CERT": "server.crt", "KEY": "server.key", "CLIENT_CA": "ca.crt"}
     settings = [f"RAFTKV_TLS_API_{key}={Path(file).resolve()}" for key, file in files.items()]
     raftkv = Process(f"{name}-raftkv", "env", *settings, "raftkv", "start", "--dir", out / "n1")

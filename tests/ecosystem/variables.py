@@ -40,9 +40,10 @@ def variables():
     certificates.issue("nameless", "/O=programs")
     check_access(deployment)
 
-    assert_refused(shell, "", "whether it has a certificate revocation list", "--allow-open")
-    shell.run(manual.line("scp root@"))
-    options = " --etcd-config etcd.env"
+    assert_refused(shell, "", "whether it has a certificate revocation list", "--allow-unknown")
+    shell.run(manual.line("pidof"))
+    shell.run(f"scp root@{ADDRESSES[0]}:/etc/etcd/revoked.crl etcd.crl")
+    options = " --etcd-config etcd.process --etcd-crl etcd.crl"
     assert_refused(shell, options, "revoked certificates would work again", f"add {LOCAL_URL} to")
     for machine in deployment.machines:
         settings = manual.block("TLS_CRL", language="ini").replace(ADDRESSES[0], machine.address)

@@ -26,6 +26,8 @@ import (
 type user struct {
 	dir       string
 	endpoints []string
+	// A bearer token, which replaces the certificate in the HTTP API.
+	token string
 }
 
 func (c *cluster) user(name string) user {
@@ -123,6 +125,9 @@ func exitCode(err error) int {
 
 func (c *cluster) tls(u user) *tls.Config {
 	files := transport.TLSInfo{TrustedCAFile: u.dir + "/ca.crt", CertFile: u.dir + "/client.crt", KeyFile: u.dir + "/client.key"}
+	if u.token != "" {
+		files.CertFile, files.KeyFile = "", ""
+	}
 	config, err := files.ClientConfig()
 	c.check(err)
 	return config
@@ -147,6 +152,8 @@ func (c *cluster) etcd(ctx context.Context, u user) *clientv3.Client {
 type web struct {
 	client  http.Client
 	address string
+	// A bearer token, or nothing.
+	token string
 }
 
 // refusal is an HTTP response that reports an error.
@@ -158,7 +165,7 @@ type refusal struct {
 func (r refusal) Error() string { return fmt.Sprintf("status %d: %s", r.status, r.body) }
 
 func (c *cluster) web(u user) *web {
-	return &web{http.Client{Transport: &http.Transport{TLSClientConfig: c.tls(u), ForceAttemptHTTP2: true}}, u.endpoints[0]}
+	return &web{http.Client{Transport: &http.Transport{TLSClientConfig: c.tls(u), ForceAttemptHTTP2: true}}, u.endpoints[0], u.token}
 }
 
 // send decodes the first JSON value of a successful response into result, unless that is nil.
@@ -168,6 +175,9 @@ func (w *web) send(ctx context.Context, method, path, body string, result any) (
 		return nil, err
 	}
 	request.Header.Set("Content-Type", "application/json")
+	if w.token != "" {
+		request.Header.Set("Authorization", "Bearer "+w.token)
+	}
 	response, err := w.client.Do(request)
 	if err != nil {
 		return nil, err

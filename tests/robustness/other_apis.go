@@ -24,18 +24,22 @@ func (p jsonPair) pair() pair {
 	return pair{p.Key, short([]byte(p.Value)), p.Create, p.Mod, p.Version, 0}
 }
 
-// useHTTP records a put and a list through the HTTP API.
-func (t *traffic) useHTTP(ctx context.Context, w *web, key string) error {
-	written := t.record(operation{kind: put, key: key, value: string(newValue(uniqueBytes))}, func(o *operation) error {
+// putOverHTTP records a put. If mustFail is set, the history is wrong if the put has any effect.
+func (t *traffic) putOverHTTP(ctx context.Context, w *web, key string, mustFail bool) operation {
+	return t.record(operation{kind: put, key: key, value: string(newValue(uniqueBytes)), rejected: mustFail}, func(o *operation) error {
 		header, err := w.send(ctx, "PUT", "/v1/kv/"+url.PathEscape(key), o.value, nil)
 		if refused, isRefusal := errors.AsType[refusal](err); isRefusal {
-			o.rejected = refused.status != http.StatusGatewayTimeout
+			o.rejected = mustFail || refused.status != http.StatusGatewayTimeout
 		} else if err == nil {
 			o.revision, err = strconv.ParseInt(header.Get("raftkv-revision"), 10, 64)
 		}
 		return err
 	})
-	if written.failed {
+}
+
+// useHTTP records a put and a list through the HTTP API.
+func (t *traffic) useHTTP(ctx context.Context, w *web, key string) error {
+	if written := t.putOverHTTP(ctx, w, key, false); written.failed {
 		return written.failure
 	}
 	prefix := probePrefix + "HTTP"

@@ -138,7 +138,7 @@ func (r *run) rehearse(recorded *model, source ...string) (revision int64, isExa
 		return 0, false
 	}
 	r.check(node.Start())
-	return r.compareRestored(recorded, printed, user{filepath.Dir(rehearsal.CA), []string{node.Address()}})
+	return r.compareRestored(recorded, printed, user{dir: filepath.Dir(rehearsal.CA), endpoints: []string{node.Address()}})
 }
 
 // compareRestored takes the output of `raftkv restore`.
@@ -161,8 +161,8 @@ func (r *run) compareRestored(recorded *model, printed string, admin user) (revi
 // compareStates allows for short leases that have expired since the copy was made.
 func compareStates(copied, original []pair) error {
 	for _, p := range original {
-		// A leader deletes the request to promote a member that no longer exists.
-		isKept := !strings.HasPrefix(p.key, ".raftkv/promotions/")
+		// In format 8, a key requests a promotion. The leader deletes it, and so does the raise of the format.
+		isKept := !strings.HasPrefix(p.key, ".raftkv/")
 		if (p.lease == 0 || p.lease == secretLease) && isKept && !slices.Contains(copied, p) {
 			return fmt.Errorf("%+v is missing", p)
 		}

@@ -96,6 +96,7 @@ func (r *run) beginHistory() {
 		r.startIntruder()
 	}
 	r.traffic = startTraffic(r.cluster, startHistory(r.cluster, r.monitors), !r.plan.earlyCompaction)
+	r.startRevoker()
 	r.backupIntactSince = time.Now()
 	r.startBackup()
 	r.verdicts = r.watchVerdicts()

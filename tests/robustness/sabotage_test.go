@@ -47,6 +47,19 @@ func TestEveryCheckCanFail(t *testing.T) {
 	}, intrusion, majorityStalls, clientStranded, falseOK)
 
 	expect(func() remedy {
+		// The put must not count as rejected in the real history, which is checked below.
+		unrecorded := &traffic{history: &history{}}
+		r.useCredential(t.Context(), unrecorded, []*web{r.web(r.user(holder).at(first))}, true)
+		r.traffic.update(func() {
+			for _, o := range unrecorded.operations {
+				o.rejected = false
+				r.traffic.operations = append(r.traffic.operations, o)
+			}
+		})
+		return nil
+	}, revokedServed)
+
+	expect(func() remedy {
 		imaginary := fault{name: "imaginary fault", inject: func(*run, scene) remedy { return func() {} }}
 		reverted := action{name: "reverted change", perform: func(r *run, s scene) (verification, error) {
 			defer r.insist("settings", "unset", "leases_max")

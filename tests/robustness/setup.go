@@ -41,12 +41,14 @@ func (r *run) setUp() {
 	r.fill(admin, coldPrefix, coldKeys, 100_000)
 	r.insist("role", "add", programRole)
 	r.insist("role", "grant", programRole, "read-write", "--prefix", "/")
-	for _, name := range []string{"app", "probe", "uploader", "neighbour"} {
+	for _, name := range []string{"app", "probe", "uploader", "neighbour", holder} {
 		r.addUser(admin, name, programRole)
 	}
 	if r.plan.access {
 		r.prepareIntruder(admin)
 		r.insist("auth", "enable", "--become-root")
+	} else {
+		r.insist("auth", "disable")
 	}
 	if r.plan.quotas {
 		// The traffic keeps running into both quotas.

@@ -15,6 +15,7 @@ type rule string
 const (
 	wrongHistory   rule = "safety/history"
 	intrusion      rule = "access/intrusion"
+	revokedServed  rule = "access/revoked"
 	majorityStalls rule = "progress/majority"
 	clientStranded rule = "progress/stranded"
 	nodeExits      rule = "progress/exit"

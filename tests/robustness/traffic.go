@@ -41,6 +41,9 @@ type traffic struct {
 	// The number of watch responses that have arrived in fragments.
 	fragmented    atomic.Int64
 	notifications atomic.Int64
+	revocations   atomic.Int64
+	// The format does not promise that a revocation holds at every member.
+	isFormatOld atomic.Bool
 }
 
 // startTraffic uses one client for all members, and one for each single member.
@@ -83,8 +86,9 @@ func (t *traffic) coverage() error {
 			}
 		}
 	})
-	return unless(len(served) == int(lock)+1 && t.fragmented.Load() > 0 && t.notifications.Load() > 0,
-		"it has the operations %v, %d fragmented responses and %d notifications", served, t.fragmented.Load(), t.notifications.Load())
+	return unless(len(served) == int(lock)+1 && t.fragmented.Load() > 0 && t.notifications.Load() > 0 && (t.revocations.Load() > 0 || t.isFormatOld.Load()),
+		"it has the operations %v, %d fragmented responses, %d notifications and %d revocations",
+		served, t.fragmented.Load(), t.notifications.Load(), t.revocations.Load())
 }
 
 // awaitWatches fails if a watch has stalled. The checker only sees what a watch has delivered.

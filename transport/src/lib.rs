@@ -12,6 +12,7 @@ pub mod fuzzing;
 mod peer;
 mod quic;
 mod revocations;
+mod trust;
 
 pub use client::activity::{Activity, InProgress};
 pub use client::admin::{AdminError, AdminReply};
@@ -45,3 +46,4 @@ pub use quic::path::{PathOrder, end_tunnels};
 pub use quic::tls::{CredentialPaths, Credentials, Negotiated, Protocol};
 pub use quic::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, IDLE_TIMEOUT};
 pub use revocations::Revocations;
+pub use trust::Trust;

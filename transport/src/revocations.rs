@@ -3,7 +3,6 @@
 //! Whoever serves a connection waits for [`Revocations::until_listed`] beside its other work. A task
 //! of its own could not do that, because its handle would keep the connection open.
 
-use crate::quic::tls::chain_of;
 use futures_util::future::{BoxFuture, FutureExt, pending};
 use pki::revocation_list::{Chain, RevocationLists};
 use std::sync::Arc;
@@ -49,8 +48,9 @@ impl Revocations {
         })
     }
 
-    /// Like [`until_listed`](Self::until_listed), for the other side of a connection.
-    pub(crate) fn until_peer_listed(&self, connection: &quinn::Connection) -> BoxFuture<'static, String> {
-        self.until_listed(self.0.as_ref().map(|_| Chain::of(&chain_of(connection))))
+    /// Returns the lists, which are empty by default.
+    #[must_use]
+    pub fn lists(&self) -> Arc<RevocationLists> {
+        self.0.as_ref().map(|lists| lists.borrow().clone()).unwrap_or_default()
     }
 }

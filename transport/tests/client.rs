@@ -87,15 +87,20 @@ async fn only_a_member_passes_on_requests_of_users() {
     let authority = crate::common::authority("main");
     let (_listener, address, _) = listener(&node(&authority, 1), ClientLimits::default());
     let (member, _) = ClientConnection::connect(&address, &node(&authority, 2), DEADLINE).await.unwrap();
-    let Response::Get(reply) =
-        member.call(get("k"), Some(&OnBehalf { user: Some("ann"), caller: None }), after(DEADLINE)).await.unwrap()
+    let Response::Get(reply) = member
+        .call(get("k"), Some(&OnBehalf { user: Some("ann"), credential: &[], caller: None }), after(DEADLINE))
+        .await
+        .unwrap()
     else {
         panic!("no get")
     };
     assert_eq!(reply.kv.unwrap().value, "ann");
     let (client, _) = ClientConnection::connect(&address, &client(&authority, "bob"), DEADLINE).await.unwrap();
     let refused = error_of(
-        client.call(get("k"), Some(&OnBehalf { user: Some("ann"), caller: None }), after(DEADLINE)).await.unwrap(),
+        client
+            .call(get("k"), Some(&OnBehalf { user: Some("ann"), credential: &[], caller: None }), after(DEADLINE))
+            .await
+            .unwrap(),
     );
     assert_eq!(refused.code(), ErrorCode::Permission);
 }

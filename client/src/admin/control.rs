@@ -16,9 +16,14 @@ impl Client {
     /// [`Error::OutcomeUnknown`] if any attempt may have been applied.
     #[doc(hidden)]
     pub async fn control(&self, kind: request::Kind) -> Result<Reply, Error> {
-        let only_reads =
-            matches!(kind, request::Kind::Settings(_) | request::Kind::Show(_) | request::Kind::ShowNotes(_));
-        let request = &Request { kind: Some(kind), user: None };
+        let only_reads = matches!(
+            kind,
+            request::Kind::Settings(_)
+                | request::Kind::Show(_)
+                | request::Kind::ShowNotes(_)
+                | request::Kind::ListRecords(_)
+        );
+        let request = &Request { kind: Some(kind), ..Request::default() };
         self.at_leader(|address| async move {
             if only_reads {
                 self.control_at(&address, request).await
@@ -32,7 +37,7 @@ impl Client {
     /// Returns the settings of the node at this address.
     #[doc(hidden)]
     pub async fn settings_at(&self, address: &str) -> Result<NodeSettings, Error> {
-        self.control_at(address, &Request { kind: Some(request::Kind::Settings(Empty {})), user: None }).await
+        self.control_at(address, &Request { kind: Some(request::Kind::Settings(Empty {})), ..Request::default() }).await
     }
 
     pub(super) async fn control_at<T: Message + Default>(

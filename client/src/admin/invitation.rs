@@ -8,12 +8,12 @@ use crate::routing::policy::connect_error;
 use crate::routing::route::Doubt;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use pki::invitation::{InvitationRow, InvitedMember, key_of};
+use pki::invitation::{InvitationRow, InvitedMember, record_of};
 use pki::token::TokenRow;
 use pki::{Algorithm, Certificate, Identity, Subject};
 use prost::Message;
-use protocol::kv::Put;
 use protocol::proto::admin::{EnrolReply, EnrolRequest};
+use protocol::proto::control::RecordChange;
 use std::collections::VecDeque;
 use std::fmt;
 use std::str::FromStr;
@@ -63,6 +63,18 @@ impl Invitation {
         member: Option<InvitedMember>,
         ttl: Duration,
     ) -> Result<Invitation, Error> {
+        Invitation::create_limited(client, name, member, ttl, None).await
+    }
+
+    /// Like [`create`](Invitation::create), with the lifetime of the certificate of a login.
+    #[doc(hidden)]
+    pub async fn create_limited(
+        client: &Client,
+        name: &str,
+        member: Option<InvitedMember>,
+        ttl: Duration,
+        lifetime: Option<Duration>,
+    ) -> Result<Invitation, Error> {
         let identity = client.credentials().identity();
         let (cluster, is_for_node) = (identity.cluster.to_string(), member.is_some());
         if !is_for_node && let Err(cause) = Identity::client(identity.cluster.clone(), name) {
@@ -77,9 +89,17 @@ impl Invitation {
         let mut entrances = client.configured_endpoints();
         entrances.retain(|address| !endpoints.contains(address));
         let (id, token, row) = TokenRow::create(name.to_owned(), ttl);
-        let row = InvitationRow { token: row, cluster: cluster.clone(), user, member, used_by: None };
+        let row = InvitationRow {
+            token: row,
+            cluster: cluster.clone(),
+            user,
+            member,
+            used_by: None,
+            lifetime_seconds: lifetime.map(|it| it.as_secs()),
+            certificate: None,
+        };
         let json = serde_json::to_vec(&row).expect("strings and numbers always serialize to JSON");
-        client.put(Put::new(key_of(&id), json).ttl(ttl).if_absent()).await?;
+        client.change_record(RecordChange::write(record_of(&id), json, Some(ttl))).await?;
         Ok(Invitation {
             token,
             cluster,
@@ -223,10 +243,14 @@ impl FromStr for Invitation {
             let rest = URL_SAFE_NO_PAD.decode(rest).ok()?;
             let (rest, _) = rest.split_last_chunk().filter(|(rest, found)| **found == checksum(token, rest))?;
             let invitation = Invitation { token: token.to_owned(), ..Invitation::decode(rest).ok()? };
-            // The names become parts of paths.
+            // The name of the cluster and that of a node become parts of paths.
             let is_plain = |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-            (!invitation.endpoints.is_empty() && is_plain(&invitation.name) && is_plain(&invitation.cluster))
-                .then_some(invitation)
+            let has_name = if invitation.is_for_node {
+                is_plain(&invitation.name)
+            } else {
+                !invitation.name.contains(char::is_control)
+            };
+            (!invitation.endpoints.is_empty() && has_name && is_plain(&invitation.cluster)).then_some(invitation)
         };
         parse().ok_or("the token is truncated or mistyped, or is a token for the HTTP API; copy the whole token again")
     }

@@ -6,6 +6,7 @@ mod control;
 pub mod invitation;
 pub(crate) mod member;
 mod operations;
+mod records;
 pub mod renewal;
 pub mod snapshot;
 pub(crate) mod status;

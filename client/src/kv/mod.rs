@@ -2,7 +2,6 @@
 //! [`Client`](crate::Client).
 
 pub(crate) mod outcome;
-pub mod own_keys;
 pub mod position;
 pub mod rollback;
 pub(crate) mod scan;

@@ -1,7 +1,6 @@
 //! The decisions of `raftkv-cli diff` and `rollback`: which keys differ between two revisions, and the
 //! transaction that restores them. They need no I/O, so that the simulator runs them too.
 
-use super::own_keys::is_own_key;
 use bytes::Bytes;
 use protocol::kv::{Compare, Delete, KeyValue, Operation, Put, Transaction};
 
@@ -25,7 +24,7 @@ impl Difference {
     pub fn between(then: Option<KeyValue>, now: Option<KeyValue>) -> Option<Difference> {
         let key = then.as_ref().or(now.as_ref())?.key.clone();
         let differs = then.as_ref().map(|kv| &kv.value) != now.as_ref().map(|kv| &kv.value);
-        (differs && !is_own_key(&key)).then_some(Difference { key, then, now })
+        differs.then_some(Difference { key, then, now })
     }
 
     /// Whether either version has a lease. Such a key may be a lock, so it is never restored.

@@ -42,6 +42,21 @@ pub struct Contents {
     pub checked: bool,
     /// The `[cluster]` section of the node's configuration.
     pub settings: serde_json::Value,
+    /// The restrictions in the node's files. Version 0.3.0 did not record them.
+    #[serde(flatten)]
+    pub inherited: Inherited,
+}
+
+/// The restrictions in a node's files, which a restored cluster and a new member inherit.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Inherited {
+    /// The lists of `tls.crl`, in PEM.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub revocation_lists: String,
+    /// The setting `access_log.writes`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub logs_writes: bool,
 }
 
 /// One file of the state.

@@ -25,7 +25,7 @@ pub use etcd::{
     EtcdAccess, EtcdChange, EtcdChanges, EtcdError, EtcdLease, EtcdLocation, EtcdPermission, EtcdSnapshot, EtcdUser,
 };
 pub use etcd_trailer::EtcdTrailer;
-pub use format::{Contents, Header, StateFile};
+pub use format::{Contents, Header, Inherited, StateFile};
 pub use lineage::Lineage;
 pub use reader::Reader;
 pub use source::Source;

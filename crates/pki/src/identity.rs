@@ -7,8 +7,9 @@
 //! that can be read in two ways would undermine every identity check.
 //!
 //! Each identity has only one spelling, so two identities are equal exactly when their texts are
-//! equal. Node IDs have no sign and no leading zeros, and letters are lower case.
+//! equal. Node IDs have no sign and no leading zeros, and the name of a client is percent-encoded in one way only.
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use raft::NodeId;
 use std::fmt;
 use std::str::FromStr;
@@ -17,8 +18,15 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 const SCHEME: &str = "raftkv://";
 
-/// The longest name of a cluster or a client, in bytes.
-pub const NAME_BYTES_MAX: usize = 63;
+/// The user of the client certificate that a new cluster gets. It has the role `root`.
+pub const FIRST_USER: &str = "admin";
+
+/// The longest name of a cluster, in bytes.
+const NAME_BYTES_MAX: usize = 63;
+/// The longest name of a client, which is also that of a user.
+const CLIENT_BYTES_MAX: usize = 256;
+/// The bytes of a client's name that its URI escapes.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'@');
 
 /// The name of a cluster: 1 to 63 characters of `a`–`z`, `0`–`9` and `-`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -78,7 +86,7 @@ impl fmt::Display for Role {
 pub enum Subject {
     /// The node with this ID.
     Node(NodeId),
-    /// The client with this name, in the same characters as a [`ClusterId`].
+    /// The client with the name of this user.
     Client(String),
 }
 
@@ -101,10 +109,10 @@ impl Identity {
     /// Returns the identity of a client.
     ///
     /// # Errors
-    /// When `name` is not 1 to 63 characters of `a`–`z`, `0`–`9` and `-`.
+    /// When `name` is empty, is longer than 256 bytes, or has a control character.
     pub fn client(cluster: ClusterId, name: impl Into<String>) -> Result<Identity, IdentityError> {
         let name = name.into();
-        if is_name(&name) {
+        if (1..=CLIENT_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control) {
             Ok(Identity { cluster, subject: Subject::Client(name) })
         } else {
             Err(IdentityError::ClientName { name })
@@ -154,7 +162,9 @@ impl fmt::Display for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.subject {
             Subject::Node(id) => write!(f, "{SCHEME}{}/node/{id}", self.cluster),
-            Subject::Client(name) => write!(f, "{SCHEME}{}/client/{name}", self.cluster),
+            Subject::Client(name) => {
+                write!(f, "{SCHEME}{}/client/{}", self.cluster, utf8_percent_encode(name, ESCAPED))
+            }
         }
     }
 }
@@ -179,7 +189,10 @@ impl FromStr for Identity {
                 }
                 Ok(Identity::node(cluster, NodeId(number)))
             }
-            "client" => Identity::client(cluster, id),
+            "client" => {
+                let identity = Identity::client(cluster, percent_decode_str(id).decode_utf8_lossy())?;
+                if identity.to_string() == uri { Ok(identity) } else { Err(malformed()) }
+            }
             _ => Err(malformed()),
         }
     }
@@ -200,7 +213,7 @@ pub enum IdentityError {
         name: String,
     },
     /// Not a valid client name.
-    #[error("\"{name}\" is not a client name: use 1 to 63 characters of a-z, 0-9 and -")]
+    #[error("{name:?} is not a client name: use 1 to 256 bytes without control characters")]
     ClientName {
         /// The name.
         name: String,
@@ -230,7 +243,13 @@ mod tests {
 
     #[test]
     fn identities_survive_a_round_trip_through_text() {
-        for uri in ["raftkv://main/node/1", "raftkv://main/node/18446744073709551615", "raftkv://a-9/client/admin"] {
+        for uri in [
+            "raftkv://main/node/1",
+            "raftkv://main/node/18446744073709551615",
+            "raftkv://a-9/client/admin",
+            "raftkv://main/client/Ann.Lee@example.com",
+            "raftkv://main/client/a%2Fb%20%C3%A4",
+        ] {
             assert_eq!(uri.parse::<Identity>().unwrap().to_string(), uri);
         }
     }
@@ -255,6 +274,10 @@ mod tests {
             "raftkv://main/root/1",
             "raftkv://main/client/",
             "raftkv://main/client/a b",
+            "raftkv://main/client/%61dmin",
+            "raftkv://main/client/%c3%a4",
+            "raftkv://main/client/%FF",
+            "raftkv://main/client/%0A",
             "raftkv:///node/1",
             "https://main/node/1",
             " raftkv://main/node/1",

@@ -31,7 +31,7 @@ pub use files::new_directory::{NewDirectory, UNFINISHED};
 pub use files::new_folder::NewFolder;
 pub use files::node_directory::{CertificateAuthority, NodeConfig, NodeDirectoryError, check_absent, clean_up};
 pub use files::{atomic_file, authority_directory, small_file};
-pub use identity::{ClusterId, Identity, IdentityError, NAME_BYTES_MAX, Role, Subject};
+pub use identity::{ClusterId, FIRST_USER, Identity, IdentityError, Role, Subject};
 pub use key::{Algorithm, PrivateKey, PublicKey};
 pub use lifetime::{WARNING_PERIOD, check_lifetime};
 pub use process_description::describe_holder;

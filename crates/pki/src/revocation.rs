@@ -1,12 +1,5 @@
-//! Decides whether a client certificate is revoked (`docs/decisions/0024-revocation.md`).
-//!
-//! The state stores the time of each revocation under a *subject*:
-//!
-//! | subject | revoked certificates |
-//! |---|---|
-//! | `key/ID` | all certificates for this key |
-//! | `user/NAME` | the certificates for this name that were issued until that time |
-//! | `deleted/NAME` | the same, but only the cluster's own, and only while access control is enabled |
+//! The parts of a client certificate that a revocation refers to (`docs/decisions/0024-revocation.md`).
+//! `storage/src/state/tables/access/revocations.rs` describes the subjects of revocations, and applies them.
 
 use crate::{ClusterId, Identity, Subject, issue_time};
 use sha2::{Digest, Sha256};
@@ -14,7 +7,7 @@ use std::time::UNIX_EPOCH;
 use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::time::ASN1Time;
 
-/// The end of the message for a revoked certificate, by which clients of version 0.3.0 recognize it.
+/// The end of the message for a certificate that a node no longer accepts, by which clients of version 0.3.0 recognize it.
 pub const ASK_FOR_CERTIFICATE: &str = "ask an administrator for a new certificate";
 
 /// The prefix of the subject that revokes a key.
@@ -83,19 +76,5 @@ impl ClientCertificate {
             expires: seconds(certificate.validity().not_after),
             cluster,
         })
-    }
-
-    /// Returns the reason why the certificate is refused. `revoked_at` looks up a subject.
-    pub fn refusal(&self, revoked_at: impl Fn(&str) -> Option<u64>, is_guarded: bool) -> Option<String> {
-        let ClientCertificate { id, user, .. } = self;
-        let covers = |prefix| revoked_at(&format!("{prefix}{user}")).is_some_and(|time| self.issued <= time);
-        let cause = if revoked_at(&format!("{OF_KEY}{id}")).is_some() || covers(OF_USER) {
-            "was revoked"
-        } else if is_guarded && self.cluster.is_some() && covers(OF_DELETED_USER) {
-            "is no longer valid, because its user was deleted"
-        } else {
-            return None;
-        };
-        Some(format!("the certificate {id} of user `{user}` {cause}; {ASK_FOR_CERTIFICATE}"))
     }
 }

@@ -5,6 +5,7 @@
 //! list are verified, so a list that has expired still applies. Every entry revokes its certificate,
 //! whatever reason or date the entry gives.
 
+use crate::small_file::FILE_BYTES_MAX;
 use sha2::{Digest, Sha256};
 use std::collections::HashSet;
 use x509_parser::oid_registry::OID_X509_EXT_ISSUER;
@@ -33,6 +34,14 @@ pub enum RevocationListError {
     /// A PEM block is incomplete, or its contents are not a list.
     #[error("a revocation list in it is truncated or damaged")]
     Damaged,
+    /// Something beside the PEM blocks may be a list in another encoding.
+    #[error(
+        "it mixes PEM with other data, such as a list in DER; convert each list with `openssl crl` before joining them"
+    )]
+    Mixed,
+    /// A new member could not read the lists that it inherits.
+    #[error("its lists would exceed the limit of {} MiB in PEM", FILE_BYTES_MAX >> 20)]
+    TooLarge,
     /// An entry names its own issuer (RFC 5280 §5.3.3).
     #[error("it is an indirect revocation list, but each CA needs a list of its own")]
     Indirect,
@@ -42,6 +51,8 @@ pub enum RevocationListError {
 #[derive(Default)]
 pub struct RevocationLists {
     digests: Vec<Sha256Digest>,
+    /// All lists, for a new member or a backup.
+    pem: String,
     /// The [`entry_key`] of every entry.
     entries: HashSet<Sha256Digest>,
     /// The same with [`ANY_ISSUER`].
@@ -77,6 +88,19 @@ impl RevocationLists {
         self.entries.len()
     }
 
+    /// Returns all lists in PEM, or nothing if there are none.
+    #[must_use]
+    pub fn pem(&self) -> &str {
+        &self.pem
+    }
+
+    /// Returns a hash of the revoked certificates. It stays the same when a CA issues a list again.
+    #[must_use]
+    pub fn revoked_digest(&self) -> u64 {
+        let start = |key: &Sha256Digest| u64::from_be_bytes(*key.first_chunk().expect("a digest has 32 bytes"));
+        self.entries.iter().map(start).fold(0, u64::wrapping_add)
+    }
+
     /// Returns the reason why these lists refuse a chain.
     #[must_use]
     pub fn refusal(&self, chain: &Chain) -> Option<String> {
@@ -100,6 +124,10 @@ impl RevocationLists {
             let serial = entry.serial().to_bytes_be();
             self.entries.insert(entry_key(&issuer, &serial));
             self.serials.insert(entry_key(&ANY_ISSUER, &serial));
+        }
+        self.pem += &crate::certificate::pem(PEM_LABEL, list.as_raw());
+        if self.pem.len() as u64 > FILE_BYTES_MAX {
+            return Err(RevocationListError::TooLarge);
         }
         self.digests.push(Sha256::digest(list.as_raw()).into());
         Ok(())
@@ -149,12 +177,10 @@ impl Chain {
         Chain(certificates.iter().map(AsRef::as_ref).map(link).collect())
     }
 
-    /// Lets a list of any issuer revoke the holder's own certificate, because etcd compares only serial numbers.
+    /// Lets a list of any issuer revoke any of the certificates, because etcd compares only serial numbers.
     #[must_use]
     pub fn as_in_etcd(mut self) -> Chain {
-        if let Some(own) = self.0.as_mut().and_then(|links| links.first_mut()) {
-            own.key = own.serial_key;
-        }
+        self.0.iter_mut().flatten().for_each(|link| link.key = link.serial_key);
         self
     }
 }
@@ -172,6 +198,17 @@ fn pem_blocks(file: &[u8]) -> Result<Vec<Vec<u8>>, RevocationListError> {
     // The parser skips a block whose first or last line is missing.
     if ["-----BEGIN", "-----END"].iter().any(|marker| text.matches(marker).count() != blocks.len()) {
         return Err(RevocationListError::Damaged);
+    }
+    // Comments and certificates may accompany the lists. Anything else may be a list that would be skipped.
+    let is_binary = text.contains(|it: char| it.is_ascii_control() && !it.is_ascii_whitespace());
+    let between_blocks = text.split("-----END").map(|part| part.split("-----BEGIN").next().unwrap_or_default());
+    let has_bare_der = between_blocks.flat_map(str::lines).any(|line| {
+        line.trim().starts_with("MI")
+            && line.trim().bytes().all(|it| it.is_ascii_alphanumeric() || b"+/=".contains(&it))
+    });
+    let has_other_block = blocks.iter().any(|block| ![PEM_LABEL, "CERTIFICATE"].contains(&block.tag()));
+    if blocks.iter().any(|block| block.tag() == PEM_LABEL) && (is_binary || has_bare_der || has_other_block) {
+        return Err(RevocationListError::Mixed);
     }
     Ok(blocks.into_iter().filter(|block| block.tag() == PEM_LABEL).map(pem::Pem::into_contents).collect())
 }
@@ -273,6 +310,14 @@ mod tests {
     }
 
     #[test]
+    fn a_client_of_etcd_is_refused_if_any_list_has_the_serial_number_of_its_issuer() {
+        let lists = RevocationLists::parse(&list(&signer("current"), &[7])).unwrap();
+        let chain = Chain::of(&[certificate(&signer("retired"), 1), certificate(&signer("root"), 7)]);
+        assert_eq!(lists.refusal(&chain), None);
+        assert!(lists.refusal(&chain.as_in_etcd()).unwrap().contains("issuing certificate"));
+    }
+
+    #[test]
     fn the_name_of_the_issuer_may_be_encoded_again() {
         let printable = |text: &str| DnValue::PrintableString(text.try_into().unwrap());
         let email = DnType::CustomDnType(vec![1, 2, 840, 113_549, 1, 9, 1]);
@@ -322,6 +367,10 @@ mod tests {
         let not_a_list = certificate(&signer("ours"), 1);
         for file in [
             der.repeat(2),
+            [pem.as_bytes(), &der].concat(),
+            [&der, pem.as_bytes()].concat(),
+            format!("{pem}{}", crate::certificate::pem("CRL", &der)).into(),
+            format!("{pem}{}", pem.lines().filter(|line| !line.starts_with('-')).collect::<String>()).into(),
             format!("{pem}{}", as_pem(&bad_entry)).into(),
             format!("{}{pem}", &pem[5..]).into(),
             crate::certificate::pem("CERTIFICATE", &not_a_list).into(),

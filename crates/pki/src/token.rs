@@ -1,17 +1,15 @@
 //! Bearer tokens, which let a program that has no certificate authenticate to the HTTP API.
 //!
-//! A token has the form `raftkv_ID_SECRET`. For each token, the store keeps a row with a hash of
-//! the secret, under a key with the prefix [`KEYS`]. The row's lease removes it after the
-//! token has expired.
+//! A token has the form `raftkv_ID_SECRET`. For each token, the store keeps a record with a hash of
+//! the secret, whose name has the prefix [`RECORDS`].
 
 use crate::describe_holder;
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The prefix of the keys.
-pub const KEYS: &str = ".raftkv/tokens/";
+/// The prefix of the names of the records.
+pub const RECORDS: &str = "tokens/";
 /// The first part of each token.
 const MARK: &str = "raftkv";
 /// Precedes the hash of a token that can read only metrics and health. An older node therefore rejects such
@@ -34,10 +32,10 @@ pub struct TokenRow {
     pub sha256: String,
 }
 
-/// The key under which the store keeps a token.
+/// The name of the record of a token.
 #[must_use]
-pub fn key_of(id: &str) -> Bytes {
-    format!("{KEYS}{id}").into()
+pub fn record_of(id: &str) -> String {
+    format!("{RECORDS}{id}")
 }
 
 /// Splits a token into its ID and its secret.
@@ -75,8 +73,8 @@ impl TokenRow {
     /// Returns whether the secret belongs to this token, and the token has not expired at this time in Unix
     /// seconds. Only hashes are compared, so the timing reveals nothing about the secret.
     ///
-    /// The row can outlive the token. Its lease does not count down while the cluster is down, and starts again
-    /// after a restore.
+    /// The row can outlive the token. The cluster time, by which it is dropped, stands still while the cluster
+    /// is down.
     #[must_use]
     pub fn accepts(&self, secret: &str, now_seconds: u64) -> bool {
         self.sha256 == hash(secret) && now_seconds <= self.expires

@@ -5,7 +5,7 @@
 
 #![forbid(unsafe_code)]
 
-pub mod access_limits;
+pub mod access;
 pub mod audit;
 mod error_reason;
 pub mod formats;

@@ -111,7 +111,8 @@ mod tests {
     fn the_number_of_the_field_selects_the_schema() {
         let close = admin::Request { kind: Some(admin::request::Kind::CloseSnapshot(0)) };
         assert_eq!(decode(&close), Ok(MaintenanceRequest::Admin(close)));
-        let show = control::Request { kind: Some(control::request::Kind::Show(control::Empty {})), user: None };
+        let show =
+            control::Request { kind: Some(control::request::Kind::Show(control::Empty {})), ..Default::default() };
         assert_eq!(decode(&show), Ok(MaintenanceRequest::Control(show.encode_to_vec().into())));
         let lost = operations::request::Kind::LostLog(7);
         assert_eq!(decode(&operations::Request { kind: Some(lost.clone()) }), Ok(MaintenanceRequest::Operation(lost)));

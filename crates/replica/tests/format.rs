@@ -14,6 +14,7 @@ use storage::payload::{BatchDecoder, Command, EncodedCommand};
 
 const WHILE: Duration = Duration::from_secs(2);
 const UP_TO_8: [u32; 6] = [3, 4, 5, 6, 7, 8];
+const UP_TO_9: [u32; 7] = [3, 4, 5, 6, 7, 8, 9];
 
 /// Member `peer` tells all nodes the newest format that it supports.
 fn announce(world: &mut World, peer: u64, format_max: u32) {
@@ -151,7 +152,7 @@ fn nothing_enters_the_log_until_the_raise_is_applied_and_no_write_fails() {
     }
     world.settle();
     assert!(writes.iter().all(|write| write.try_recv().unwrap().is_ok()));
-    assert_eq!(raises(&world, leader), [UP_TO_8]);
+    assert_eq!(raises(&world, leader), [UP_TO_9]);
     assert_eq!(BatchDecoder::new(&world.nodes[leader].applied[1].payload).time_ms(), Some(WALL_CLOCK_MS));
 }
 
@@ -170,7 +171,7 @@ fn the_next_leader_repeats_the_raise_only_if_it_was_lost() {
         world.nodes[old].host.0.borrow_mut().applies.clear();
         let new = world.elect();
         world.pass(WHILE);
-        assert_eq!(raises(&world, new), [UP_TO_8]);
+        assert_eq!(raises(&world, new), [UP_TO_9]);
         assert!(matches!(waiting.try_recv().unwrap(), Err(WriteRefusal::NotLeader { .. })), "it never entered the log");
     }
 }

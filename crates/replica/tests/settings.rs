@@ -104,7 +104,10 @@ fn a_setting_cannot_be_unset_while_the_files_would_keep_members_apart() {
     let leader = world.elect();
     set(&mut world, Setting::ValueBytesMax, 4096).unwrap();
     let mut unset_with = |values: SettingValues| {
-        let heard = Input::PeerFile { peer: id((leader + 1) % 3), values: Box::new(values) };
+        let heard = Input::PeerFile {
+            peer: id((leader + 1) % 3),
+            file: Box::new(FileSettings { values, ..Default::default() }),
+        };
         world.nodes[leader].driver.handle(world.now, heard);
         change(&mut world, SettingsEdit::Unset(Setting::ValueBytesMax))
     };

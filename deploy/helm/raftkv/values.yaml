@@ -116,6 +116,8 @@ restore:
   identitySecret: ""
   # Discards the history, so that every watcher reads its keys again.
   markCompacted: false
+  # For a snapshot of etcd with access control: see `raftkv restore --allow-unknown`.
+  allowUnknown: false
 
 monitoring:
   # These two objects need the Prometheus Operator.

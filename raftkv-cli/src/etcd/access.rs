@@ -2,8 +2,8 @@
 
 use super::Etcd;
 use super::connection::{has_no_access_control, is_denied};
-use crate::failure::Failure;
-use client::{Permission, Role};
+use crate::failure::{self, Failure};
+use client::{Client, Permission, Role};
 use etcd_api::etcdserverpb::{
     AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleListRequest, AuthRoleListResponse, AuthStatusRequest,
     AuthStatusResponse, AuthUserGetRequest, AuthUserGetResponse, AuthUserListRequest, AuthUserListResponse,
@@ -65,6 +65,28 @@ impl Access {
     pub(super) fn has_user(&self, name: &str) -> bool {
         self.definitions.as_ref().is_some_and(|definitions| definitions.users.contains_key(name))
     }
+}
+
+/// Refuses to copy protected keys into an etcd in which every client could read them.
+pub(crate) async fn check_export(client: &Client, etcd: &Etcd) -> Result<(), Failure> {
+    if client.access_status().await?.enabled && !status(etcd).await?.is_enabled {
+        return Err(exposure("this cluster", "etcd", "create users and roles in etcd, and run `etcdctl auth enable`"));
+    }
+    Ok(())
+}
+
+/// The same for the other direction.
+pub(crate) async fn check_import(client: &Client, etcd: &Etcd) -> Result<(), Failure> {
+    if !client.access_status().await?.enabled && status(etcd).await?.is_enabled {
+        return Err(exposure("etcd", "this cluster", "raftkv-cli auth enable --become-root"));
+    }
+    Ok(())
+}
+
+fn exposure(source: &str, target: &str, remedy: &str) -> Failure {
+    let cause =
+        format!("{source} has access control, but every client of {target} could read the keys; nothing was copied");
+    Failure::new(failure::Code::Unsafe, cause).with_next(format!("{remedy}; or accept this with --allow-open"))
 }
 
 pub(super) async fn status(etcd: &Etcd) -> Result<AccessStatus, Failure> {

@@ -1,11 +1,12 @@
 //! Compares the keys in etcd with the keys in this cluster, one by one.
 
 use super::pairs::Pairs;
-use super::{Etcd, format_count, is_own_key};
+use super::{Etcd, format_count};
 use crate::connection::globals::Format;
 use crate::failure::{Code, Failure};
 use crate::output::{Output, print_stderr, printable};
 use client::{Client, Delete, Range, Scan};
+use protocol::access::records::KEYS_OF_FORMAT_8;
 use serde_json::{Value, json};
 use std::cmp::Ordering;
 
@@ -33,6 +34,7 @@ pub(super) async fn compare(
     revision: Option<i64>,
     prune: bool,
 ) -> Result<Differences, Failure> {
+    let reserves_own_keys = client.reserves_own_keys().await?;
     let read_failure = |status| etcd.failure(&status);
     let mut theirs = Pairs::open(etcd, range, revision).await.map_err(read_failure)?;
     let mut ours = client.scan(Scan::new(range.clone())).await?;
@@ -47,12 +49,12 @@ pub(super) async fn compare(
             (Some(their), Some(our)) => their.key.cmp(&our.key),
         };
         match (order, &their, &our) {
-            (Ordering::Less | Ordering::Equal, Some(their), _) if is_own_key(&their.key) => {}
             (Ordering::Less, Some(their), _) => {
                 differences.only_in_etcd += 1;
                 differences.name("only in etcd", &their.key);
             }
-            (Ordering::Greater, _, Some(our)) if is_own_key(&our.key) => {}
+            (Ordering::Greater, _, Some(our))
+                if reserves_own_keys && our.key.starts_with(KEYS_OF_FORMAT_8.as_bytes()) => {}
             (Ordering::Greater, _, Some(our)) if prune => {
                 client.delete(Delete::key(our.key.clone())).await?;
                 differences.pruned += 1;

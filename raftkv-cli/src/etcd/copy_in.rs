@@ -10,7 +10,7 @@ use super::connection::is_transient;
 use super::feed::{self, Batch, Feed, Stop, Watched};
 use super::leases::{Leases, local_lease_id};
 use super::pairs::Pairs;
-use super::{Etcd, format_count, is_own_key, is_within, progress};
+use super::{Etcd, format_count, is_within, progress};
 use crate::failure::{Code, Failure};
 use crate::output::{print_stderr, printable};
 use crate::pending_writes::Writes;
@@ -19,6 +19,7 @@ use bytes::Bytes;
 use client::{Client, Delete, Error, Put, Range};
 use etcd_api::etcdserverpb::{RangeRequest, RangeResponse};
 use etcd_api::mvccpb::KeyValue;
+use protocol::access::records::KEYS_OF_FORMAT_8;
 use protocol::proto::control::Pair;
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -255,14 +256,18 @@ impl CopyIn {
         Ok(())
     }
 
-    async fn put(&mut self, pair: Pair) -> Result<(), Failure> {
-        if is_own_key(&pair.key) {
-            print_stderr(&format!(
-                "warning: {} is not copied, because raftkv reserves its prefix",
-                printable(&pair.key, 100)
-            ));
-            return Ok(());
+    /// Whoever can write such a key in etcd could otherwise create a token for any user.
+    async fn check_key(&self, key: &[u8]) -> Result<(), Failure> {
+        if key.starts_with(KEYS_OF_FORMAT_8.as_bytes()) && self.client.reserves_own_keys().await? {
+            let cause =
+                format!("etcd has the key {}, but format 8 keeps tokens under that prefix", printable(key, 100));
+            return Err(Failure::new(Code::Unsafe, cause).with_next("upgrade all members, or delete the key in etcd"));
         }
+        Ok(())
+    }
+
+    async fn put(&mut self, pair: Pair) -> Result<(), Failure> {
+        self.check_key(&pair.key).await?;
         let mut put = Put::new(pair.key.clone(), pair.value.clone());
         if let Some(lease) = local_lease_id(pair.lease.cast_signed()) {
             if !self.leases.has(lease) {
@@ -277,9 +282,7 @@ impl CopyIn {
     }
 
     async fn delete(&mut self, key: Bytes) -> Result<(), Failure> {
-        if is_own_key(&key) {
-            return Ok(());
-        }
+        self.check_key(&key).await?;
         let (client, delete) = (self.client.clone(), Delete::key(key.clone()));
         let bytes = key.len();
         self.write(key, bytes, async move { client.delete(delete).await.map(|_| ()) }).await

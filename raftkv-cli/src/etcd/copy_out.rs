@@ -4,10 +4,9 @@
 //! with a lease are therefore written last and in that order, one at a time within each directory.
 
 use super::compare::{Report, compare};
-use super::{Etcd, access, count_keys, format_count, progress};
+use super::{Etcd, count_keys, format_count, progress};
 use crate::failure::{Code, Failure};
 use crate::output::print_stderr;
-use crate::own_keys::OwnKeys;
 use crate::pending_writes::Writes;
 use crate::process::interrupt;
 use bytes::Bytes;
@@ -16,6 +15,7 @@ use etcd_api::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse,
 };
 use futures_util::stream::{StreamExt, iter};
+use protocol::access::records::KEYS_OF_FORMAT_8;
 use std::collections::HashSet;
 use std::time::Duration;
 use tonic::{Status, Streaming};
@@ -31,9 +31,9 @@ pub(crate) async fn copy_out(client: Client, etcd: Etcd, range: Range) -> Result
     let mut copy = CopyOut { client, etcd, writes: Writes::new(), leases: HashSet::new(), keys: 0 };
     interrupt::listen()?;
     let mut leased = Vec::new();
-    let mut own_keys = OwnKeys::default();
+    let skips_own_keys = copy.client.reserves_own_keys().await?;
     while let Some(pair) = pairs.next().await.map_err(|error| Failure::of_aborted_scan(&error))? {
-        if own_keys.skip(&pair.key) {
+        if skips_own_keys && pair.key.starts_with(KEYS_OF_FORMAT_8.as_bytes()) {
             continue;
         }
         if pair.lease.is_some() {
@@ -58,7 +58,6 @@ pub(crate) async fn copy_out(client: Client, etcd: Etcd, range: Range) -> Result
         copy.record_write(outcome)?;
     }
     bar.finish_and_clear();
-    own_keys.report();
     let differences = compare(&copy.client, &copy.etcd, &range, None, false).await?;
     let revision = copy.etcd.revision(&range).await.map_err(|status| copy.etcd.failure(&status))?;
     if revision < pairs.revision() {
@@ -67,12 +66,6 @@ pub(crate) async fn copy_out(client: Client, etcd: Etcd, range: Range) -> Result
              program that has used this cluster, or it may miss changes.",
             pairs.revision()
         ));
-    }
-    if copy.client.access_status().await?.enabled && !access::status(&copy.etcd).await?.is_enabled {
-        print_stderr(
-            "warning: this cluster has access control, but it is off in etcd, so every client of etcd has full access. \
-             Users and roles were not copied; create them in etcd, and run `etcdctl auth enable`.",
-        );
     }
     let leases = u64::try_from(copy.leases.len()).unwrap_or(u64::MAX);
     Ok(Report { keys: copy.keys, leases, revision: pairs.revision(), differences })

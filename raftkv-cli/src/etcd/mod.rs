@@ -14,7 +14,7 @@
 //! | `copy_out` | copies keys to etcd |
 //! | `compare` | reports the differences between etcd and this cluster after such a copy |
 
-mod access;
+pub(crate) mod access;
 mod changes;
 pub(crate) mod compare;
 mod connection;
@@ -32,7 +32,6 @@ pub(crate) use connection::Etcd;
 use crate::failure::Failure;
 use crate::output::printable;
 use clap::{Arg, Args};
-use client::kv::own_keys::{OWN_PREFIX, is_own_key};
 use client::{Client, Range, Scan};
 use indicatif::{ProgressBar, ProgressStyle};
 use std::io::{self, IsTerminal};

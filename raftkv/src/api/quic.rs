@@ -21,7 +21,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use transport::{
-    Activity, AdminReply, AnswerClosed, ClientService, Responder, ScanResponder, SizeLimits, WatchFrame, WatchResponder,
+    Activity, AdminReply, AnswerClosed, ClientService, OnBehalf, Responder, ScanResponder, SizeLimits, WatchFrame,
+    WatchResponder,
 };
 
 /// Passes the requests of the native protocol to the gate.
@@ -41,16 +42,6 @@ pub(crate) struct QuicApi {
     /// The size of a request that the configuration file allows. A cluster that lowers its limit on values
     /// still accepts transactions of this size.
     pub(crate) frame_bytes_min: usize,
-}
-
-impl QuicApi {
-    fn submit_forwarded(&self, principal: Principal, request: Request, responder: Responder) {
-        self.forwarded.rules.call(
-            &Caller { principal, source: None, api: Api::Forwarded },
-            request,
-            QuicAnswer(responder),
-        );
-    }
 }
 
 impl ClientService for QuicApi {
@@ -112,8 +103,12 @@ impl ClientService for QuicApi {
     }
 
     fn call(&self, client: &Identity, request: Request, responder: Responder) {
-        match client.node_id() {
-            Some(id) => self.submit_forwarded(Principal::Member(id), request, responder),
+        match client.node_id().filter(|_| responder.source().acts_as().is_none()) {
+            Some(id) => self.forwarded.rules.call(
+                &Caller::new(Principal::Member(id), Api::Forwarded),
+                request,
+                QuicAnswer(responder),
+            ),
             None => self.gate.rules.call(&caller(client, responder.source()), request, QuicAnswer(responder)),
         }
     }
@@ -123,18 +118,25 @@ impl ClientService for QuicApi {
         self.gate.rules.call_batch(&caller, gets.into_iter().map(|(get, responder)| (get, QuicAnswer(responder))));
     }
 
-    fn call_of_user(&self, user: &str, request: Request, responder: Responder) {
-        self.submit_forwarded(Principal::User(user.into()), request, responder);
+    fn call_on_behalf(&self, client: OnBehalf<'_>, request: Request, responder: Responder) {
+        match Caller::forwarded(client.user, client.credential) {
+            Ok(caller) => self.forwarded.rules.call(&caller, request, QuicAnswer(responder)),
+            Err(refusal) => QuicAnswer(responder).refuse(refusal),
+        }
     }
 
     fn maintain(&self, client: &Identity, source: &Arc<Source>, request: MaintenanceRequest) -> AdminReply {
-        let caller = Caller { api: Api::Maintenance, ..caller(client, source) };
+        let mut caller = Caller { api: Api::Maintenance, ..caller(client, source) };
+        // Only a member may act as a user, and the transport checks that for all other requests.
+        if let Some(id) = client.node_id().filter(|_| self.is_removed(client)) {
+            caller.principal = Principal::Member(id);
+        }
         Box::pin(self.maintenance.clone().answer(caller, request).ok_into().map_err(Refusal::into_wire))
     }
 
     fn enrol(&self, address: SocketAddr, request: admin::EnrolRequest) -> AdminReply {
         let source = Some(Arc::new(Source::new(None, Some(address))));
-        let caller = Caller { principal: Principal::Unnamed, source, api: Api::Maintenance };
+        let caller = Caller { source, ..Caller::new(Principal::Unnamed, Api::Maintenance) };
         Box::pin(self.maintenance.clone().enrol(caller, request).ok_into().map_err(Refusal::into_wire))
     }
 
@@ -170,9 +172,10 @@ pub(crate) fn size_limits(limits: RequestLimits) -> SizeLimits {
 fn caller(client: &Identity, source: &Arc<Source>) -> Caller {
     let principal = match &client.subject {
         Subject::Client(name) => Principal::User(name.as_str().into()),
-        Subject::Node(id) => Principal::Member(*id),
+        Subject::Node(id) => source.acts_as().cloned().map_or(Principal::Member(*id), Principal::User),
     };
-    Caller { principal, source: Some(source.clone()), api: Api::Native }
+    let credential = source.attachment().cloned().unwrap_or_default();
+    Caller { principal, credential, source: Some(source.clone()), api: Api::Native }
 }
 
 struct QuicAnswer(Responder);

@@ -7,6 +7,7 @@
 //! The status page has no TLS, so it must not accept writes, return stored values, or be reachable
 //! from other machines. The configuration therefore accepts only loopback addresses for the page.
 
+use super::http::access::may_be_rebound;
 use crate::maintenance::Maintenance;
 use crate::maintenance::diagnostics::{MetricsPage, metrics_page};
 use crate::node::disk::descriptors::STATUS_CONNECTIONS_MAX;
@@ -15,6 +16,8 @@ use crate::service::gate::{Caller, Intent, Operation, ProbeTicket, Refusal};
 use axum::body::{Body, to_bytes};
 use axum::extract::State;
 use axum::http::{HeaderMap, Request, StatusCode, header};
+use axum::middleware::{Next, from_fn};
+use axum::response::Response;
 use axum::routing::get;
 use axum::{Json, Router};
 use hyper::client::conn::http1;
@@ -49,8 +52,9 @@ pub(crate) async fn serve(
 ) {
     let router = Router::new()
         .route("/status", get(status))
-        .route("/health", get(health))
         .route("/metrics", get(metrics))
+        .route_layer(from_fn(check_host))
+        .route("/health", get(health))
         .with_state(node);
     let (mut connections, mut stopped) = (JoinSet::new(), pin!(stopped));
     loop {
@@ -82,6 +86,15 @@ async fn serve_connection(stream: TcpStream, router: Router) {
     let _ = tokio::time::timeout(CONNECTION_TIME_MAX, builder.serve_connection(TokioIo::new(stream), service)).await;
 }
 
+/// A web page can reach loopback through a name of its own site. Probes may use any name, because they learn little.
+async fn check_host(request: Request<Body>, next: Next) -> Result<Response, Failure> {
+    let (head, body) = request.into_parts();
+    if may_be_rebound(&head) {
+        return Err((StatusCode::FORBIDDEN, "the host must be localhost or 127.0.0.1\n".to_owned()));
+    }
+    Ok(next.run(Request::from_parts(head, body)).await)
+}
+
 /// The status code and message of an error response.
 type Failure = (StatusCode, String);
 
@@ -90,13 +103,13 @@ fn failure(refusal: Refusal) -> Failure {
 }
 
 async fn status(State(node): State<Arc<Maintenance>>) -> Result<Json<NodeStatus>, Failure> {
-    let ticket = node.gate.enter(Caller::LOCAL, Intent::Route(Operation::Status)).await.map_err(failure)?;
+    let ticket = node.gate.enter(Caller::local(), Intent::Route(Operation::Status)).await.map_err(failure)?;
     ticket.status().await.map(Json).map_err(failure)
 }
 
 async fn health(State(node): State<Arc<Maintenance>>) -> Result<&'static str, Failure> {
     let ticket: ProbeTicket =
-        node.gate.enter(Caller::LOCAL, Intent::Route(Operation::Probe)).await.map_err(failure)?.into();
+        node.gate.enter(Caller::local(), Intent::Route(Operation::Probe)).await.map_err(failure)?.into();
     let restrictions = ticket.restrictions();
     if let Some(reason) = node.diagnostics.health.unfitness() {
         return Err((StatusCode::SERVICE_UNAVAILABLE, reason.to_owned()));
@@ -119,7 +132,7 @@ async fn health(State(node): State<Arc<Maintenance>>) -> Result<&'static str, Fa
 }
 
 async fn metrics(State(node): State<Arc<Maintenance>>, headers: HeaderMap) -> Result<MetricsPage, Failure> {
-    let ticket = node.gate.enter(Caller::LOCAL, Intent::Route(Operation::Metrics)).await.map_err(failure)?;
+    let ticket = node.gate.enter(Caller::local(), Intent::Route(Operation::Metrics)).await.map_err(failure)?;
     metrics_page(&node.diagnostics, &ticket, headers).await.map_err(failure)
 }
 

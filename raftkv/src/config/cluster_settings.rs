@@ -1,5 +1,6 @@
 //! `[retention]` and `[elections]`, and the values of a file that settings in the cluster override.
 
+use super::listeners::{Listener, Plaintext, api_listeners};
 use super::{COMPACT_AGE_MAX, ClusterConfig, Configuration, readable_duration};
 use protocol::formats::format_duration;
 use protocol::kv::milliseconds;
@@ -100,7 +101,15 @@ impl Configuration {
             values: Setting::ALL.into_iter().fold(SettingValues::default(), add),
             delete_keys_max: self.api.delete_keys_max(),
             ignores_cluster_timeouts: self.elections.ignore_cluster_timeouts,
+            admits_anonymous: self.admits_anonymous(),
         }
+    }
+
+    /// Whether a client without credentials can use this node as soon as it has started, unless access control is
+    /// enabled.
+    pub(crate) fn admits_anonymous(&self) -> bool {
+        let is_open = |it: &Listener| self.api.insecure_allow_anonymous || it.plaintext != Plaintext::Refused;
+        api_listeners(self).iter().any(|listener| !listener.is_after_migration && is_open(listener))
     }
 
     /// Lists the values of this file, without those that are set in the cluster.

@@ -8,7 +8,7 @@ use protocol::proto::client as wire;
 use raft::NodeId;
 use replica::cluster::members::Members;
 use replica::cluster::moves::MovesNote;
-use replica::serving::access::Requester;
+use replica::serving::access::Permissions;
 use std::sync::Arc;
 use std::time::Duration;
 use transport::PeerLinks;
@@ -39,7 +39,7 @@ pub(super) async fn commit_moves(
         let edits: Vec<wire::MemberEdit> = reached.filter_map(|id| edit(members, id)).collect();
         if executor.leads() && !edits.is_empty() {
             let change = Request::MemberChange(wire::MemberChangeRequest { edits, dry_run: false });
-            let outcome = executor.call_own(Requester::Node, change).await;
+            let outcome = executor.call_own(Permissions::of_node(), change).await;
             tracing::debug!(?outcome, "new addresses were proposed");
         }
     }

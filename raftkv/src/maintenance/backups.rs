@@ -123,8 +123,11 @@ impl Downloads {
         })?;
         // The checkpoint may contain writes from after a revocation.
         ticket.admitted.check(None)?;
-        let source =
-            Source::new(&checkpoint.folder, lineage(ticket), contents(&self.settings, &self.node_name, summary));
+        let source = Source::new(
+            &checkpoint.folder,
+            lineage(ticket),
+            Contents { inherited: ticket.inherited(), ..contents(&self.settings, &self.node_name, summary) },
+        );
         let source =
             source.map_err(|cause| Refusal::new(ErrorCode::Internal, format!("cannot list the snapshot: {cause}")))?;
         let snapshot = wire::Snapshot { id, header: Bytes::copy_from_slice(source.header()), blocks: source.blocks() };
@@ -159,6 +162,7 @@ fn contents(settings: &RecordedSettings, node_name: &str, summary: Summary) -> C
         users,
         checked: true,
         settings: settings.to_json(),
+        ..Contents::default()
     }
 }
 

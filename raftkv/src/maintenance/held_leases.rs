@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use protocol::proto::control::{CutOver, Empty, SourceMember, cut_over, request};
 use replica::cluster::migration::{EtcdLiveness, Liveness, Probe, source};
 use replica::consensus::shared_state::SharedState;
+use replica::serving::access::Permissions;
 use replica::serving::control::execute;
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -53,7 +54,9 @@ pub(super) async fn release_when_etcd_stops(
         };
         // After a failure, the next round tries again.
         let request = request::Kind::CutOver(CutOver { attempt, kind: Some(kind) });
-        if executor.leads() && execute(&executor.service, &request).await.is_ok_and(|reply| reply.succeeded) {
+        if executor.leads()
+            && execute(&executor.service, &Permissions::of_node(), &request).await.is_ok_and(|reply| reply.succeeded)
+        {
             tracing::info!("{text}");
         }
     }

@@ -7,26 +7,31 @@
 use super::certificates::{host_of, no_issuer};
 use crate::node::access_log::AccessLog;
 use crate::node::certificates::Certificates;
+use crate::provision::REVOCATION_LISTS;
 use crate::service::executor::Executor;
 use crate::service::gate::Ticket;
 use bytes::Bytes;
-use pki::invitation::{InvitationRow, InvitedMember, NO_JOIN_DURING_ROTATION, key_of};
-use pki::{Holder, LEAF_VALIDITY, PkiError, PublicKey, Validity};
+use pki::invitation::{InvitationRow, InvitedMember, LoginCertificate, NO_JOIN_DURING_ROTATION, record_of};
+use pki::revocation::ClientCertificate;
+use pki::{Certificate, Holder, LEAF_VALIDITY, PkiError, PublicKey, Validity};
 use prost::Message;
 use protocol::formats::unix_seconds;
-use protocol::kv::{Get, Put};
 use protocol::proto::admin::{EnrolReply, EnrolRequest};
 use protocol::proto::client::member_edit::Kind;
 use protocol::proto::client::{self as wire, ErrorCode};
+use protocol::proto::control::RecordChange;
 use protocol::{Request, Response};
 use raft::NodeId;
 use replica::consensus::driver::WriteRefusal;
-use replica::maintenance::{is_voter, promotion};
-use replica::serving::access::Requester;
+use replica::maintenance::{Maintainer, is_voter, promotion};
+use replica::serving::access::Permissions;
+use replica::serving::records;
 use replica::serving::refusal::Refusal;
-use replica::serving::requests::write_refused;
+use replica::serving::requests::{ReadLevel, write_refused};
+use replica::serving::service::ServiceHost;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
+use storage::payload::{self, Credential};
 
 const PROMOTION_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -37,17 +42,6 @@ pub(super) struct Invitations {
     pub(super) certificates: Arc<Certificates>,
     /// The name of the cluster.
     pub(super) cluster: String,
-}
-
-/// Executes a request on this node, and returns its reply.
-macro_rules! call {
-    ($invitations:expr, $requester:expr, $kind:ident($request:expr)) => {
-        match $invitations.executor.call_own($requester, Request::$kind($request)).await {
-            Ok(Response::$kind(reply)) => Ok(reply),
-            Err(refusal) => Err(refusal),
-            Ok(other) => unreachable!("a request is answered in kind, not with {other:?}"),
-        }
-    };
 }
 
 pub(super) async fn enrol(
@@ -76,15 +70,27 @@ pub(super) async fn enrol(
         let is_first = invitation.bind(&[&key, &api_key])?;
         let (id, client_address) =
             invitation.add(member, (request.client_address, request.peer_address), is_first).await?;
-        let config =
-            call!(invitations, Requester::Node, NodeConfig(wire::NodeConfigRequest { node: id, https: true }))?;
-        reply.configuration = config.files.into_iter().map(|file| file.text).collect();
+        let request = Request::NodeConfig(wire::NodeConfigRequest { node: id, https: true });
+        let Response::NodeConfig(config) = invitations.executor.call_own(Permissions::of_node(), request).await? else {
+            unreachable!("a request is answered in kind")
+        };
+        for wire::NodeFile { path, text } in config.files {
+            let field = if path == REVOCATION_LISTS { &mut reply.revocation_lists } else { &mut reply.configuration };
+            *field = text;
+        }
         reply.certificate = certify(Holder::Node(NodeId(id)), &key, in_use.lifetime())?;
         reply.api_certificate = certify(Holder::https(&host_of(&client_address)), &api_key, in_use.lifetime())?;
     } else {
-        reply.certificate = certify(Holder::Client(invitation.row.token.name.clone()), &key, LEAF_VALIDITY)?;
-        invitation.bind(&[&key])?;
-        invitation.store().await?;
+        let lifetime = invitation.row.lifetime_seconds.map_or(LEAF_VALIDITY, Duration::from_secs);
+        // A repetition must neither extend a login nor undo its revocation.
+        let left =
+            |it: &LoginCertificate| Duration::from_secs(it.expires.saturating_sub(unix_seconds(SystemTime::now())));
+        let lifetime = invitation.row.certificate.as_ref().map_or(lifetime, left);
+        if !invitation.bind(&[&key])? && (lifetime.is_zero() || invitation.is_certificate_revoked()) {
+            return Err(unknown_token());
+        }
+        reply.certificate = certify(Holder::Client(invitation.row.token.name.clone()), &key, lifetime)?;
+        invitation.record_certificate(&reply.certificate, lifetime).await?;
     }
     tracing::info!(name = invitation.row.token.name, invited_by = invitation.row.user, "a token was used");
     let details = serde_json::json!({ "name": invitation.row.token.name, "is_node": invitation.row.member.is_some() });
@@ -97,22 +103,23 @@ pub(super) async fn enrol(
 /// The row of a valid token.
 struct Invitation<'a> {
     invitations: &'a Invitations,
-    key: Bytes,
-    revision: u64,
+    name: String,
+    /// The value of the record, which must not have changed when the row is stored.
+    stored: Bytes,
     row: InvitationRow,
 }
 
 impl<'a> Invitation<'a> {
     async fn find(invitations: &'a Invitations, token: &str) -> Result<Invitation<'a>, Refusal> {
-        let unknown =
-            || Refusal::new(ErrorCode::Permission, "the token has expired or was revoked; ask for a new token");
-        let (id, secret) = pki::token::parse(token).ok_or_else(unknown)?;
-        let found =
-            call!(invitations, Requester::Node, Get(Get::new(key_of(id)).into_wire()))?.kv.ok_or_else(unknown)?;
-        let row = serde_json::from_slice(&found.value).ok().filter(|row: &InvitationRow| {
+        let (id, secret) = pki::token::parse(token).ok_or_else(unknown_token)?;
+        let name = record_of(id);
+        invitations.executor.service.readable(ReadLevel::Linearizable, None).await?;
+        let stored =
+            records::list(invitations.executor.host(), &name).await?.remove(&name).ok_or_else(unknown_token)?;
+        let row = serde_json::from_slice(&stored).ok().filter(|row: &InvitationRow| {
             row.token.accepts(secret, unix_seconds(SystemTime::now())) && row.cluster == invitations.cluster
         });
-        Ok(Invitation { invitations, key: found.key, revision: found.mod_revision, row: row.ok_or_else(unknown)? })
+        Ok(Invitation { invitations, name, stored, row: row.ok_or_else(unknown_token)? })
     }
 
     /// Binds the row to these keys in memory, without storing it. Returns whether the token was
@@ -128,19 +135,35 @@ impl<'a> Invitation<'a> {
         }
     }
 
-    async fn store(&mut self) -> Result<(), Refusal> {
-        let json = serde_json::to_vec(&self.row).expect("strings and numbers are always JSON");
-        let put = Put::new(self.key.clone(), json).keep_lease().if_revision(self.revision);
-        let reply = call!(self.invitations, Requester::User(&self.row.user), Put(put.into_wire()))?;
-        self.revision = reply.header.unwrap_or_default().revision;
-        if reply.succeeded {
-            Ok(())
-        } else {
-            Err(Refusal::new(
-                ErrorCode::Unavailable,
-                "the token was used or revoked while this request was in progress",
-            ))
+    fn is_certificate_revoked(&self) -> bool {
+        let Some(LoginCertificate { id, issued, .. }) = &self.row.certificate else { return false };
+        let id = u64::from_str_radix(id, 16).unwrap_or_default();
+        let certificate = payload::Certificate { id, issued: *issued, is_own: true, user: &self.row.token.name };
+        let credential = Credential { certificate: Some(certificate), ..Credential::default() };
+        self.invitations.executor.host().state().reader().access().accepts(None, &credential).is_err()
+    }
+
+    /// Without access control, anybody may have created the token. Its record then stays for as long as the certificate
+    /// is valid, so that `auth enable` can list it.
+    async fn record_certificate(&mut self, pem: &str, lifetime: Duration) -> Result<(), Refusal> {
+        let parsed = Certificate::first(pem).and_then(|it| ClientCertificate::parse(it.der()));
+        let ClientCertificate { id, issued, expires, .. } = parsed.expect("this node has just issued the certificate");
+        self.row.certificate.get_or_insert(LoginCertificate { id, issued, expires });
+        let is_open = !self.invitations.executor.host().state().is_guarded();
+        self.store(is_open.then(|| lifetime.max(Duration::from_secs(1)))).await
+    }
+
+    async fn store(&mut self, ttl: Option<Duration>) -> Result<(), Refusal> {
+        let value = Bytes::from(serde_json::to_vec(&self.row).expect("strings and numbers are always JSON"));
+        let expected = Some(std::mem::replace(&mut self.stored, value.clone()));
+        if self.write(RecordChange { expected, ..RecordChange::write(self.name.clone(), value, ttl) }).await? {
+            return Ok(());
         }
+        Err(Refusal::new(ErrorCode::Unavailable, "the token was used or revoked while this request was in progress"))
+    }
+
+    async fn write(&self, change: RecordChange) -> Result<bool, Refusal> {
+        records::change(self.invitations.executor.host(), &Permissions::of_user(&self.row.user), &change).await
     }
 
     /// Adds the member as a learner, unless an earlier attempt has added it. Returns its ID and its
@@ -161,7 +184,7 @@ impl<'a> Invitation<'a> {
             // Try a dry run first, so that an address conflict does not consume the token.
             change(invitations, &user, Kind::Add(new.clone()), true).await?;
             self.row.member = Some(member.clone());
-            self.store().await?;
+            self.store(None).await?;
         }
         let is_same = |it: &wire::Member| !is_voter(it) && it.name == new.name && it.peer_address == new.peer_address;
         let id = match invitations.executor.others().into_iter().find(|it| !is_first && is_same(it)) {
@@ -169,19 +192,24 @@ impl<'a> Invitation<'a> {
             None => change(invitations, &user, Kind::Add(new.clone()), false).await?[0],
         };
         if member.promote {
-            let key = promotion::promotion_key(&self.row.cluster, id);
-            call!(invitations, Requester::User(&user), Put(Put::new(key, user.clone()).into_wire()))?;
+            let name = promotion::promotion_record(&self.row.cluster, id);
+            self.write(RecordChange::write(name, user.clone(), None)).await?;
         }
         self.row.member = Some(InvitedMember { id: Some(id), ..member });
-        self.store().await?;
+        self.store(None).await?;
         Ok((id, new.client_address))
     }
+}
+
+fn unknown_token() -> Refusal {
+    Refusal::new(ErrorCode::Permission, "the token has expired or was revoked; ask for a new token")
 }
 
 /// Changes the membership. Returns the IDs of the added members.
 async fn change(invitations: &Invitations, user: &str, edit: Kind, dry_run: bool) -> Result<Vec<u64>, Refusal> {
     let change = wire::MemberChangeRequest { edits: vec![wire::MemberEdit { kind: Some(edit) }], dry_run };
-    let reply = call!(invitations, Requester::User(user), MemberChange(change))?;
+    let response = invitations.executor.call_own(Permissions::of_user(user), Request::MemberChange(change)).await?;
+    let Response::MemberChange(reply) = response else { unreachable!("a request is answered in kind") };
     reply.unsafe_reason.map_or(Ok(reply.added), |reason| Err(Refusal::new(ErrorCode::Unavailable, reason)))
 }
 

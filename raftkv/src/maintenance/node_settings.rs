@@ -20,7 +20,14 @@ pub(super) fn in_effect(
 ) -> wire::NodeSettings {
     wire::NodeSettings {
         listeners: listeners.all.iter().map(|listener| describe(listener, listeners)).collect(),
-        revocation_lists: certificates.revocation_list_digests().iter().map(|it| it.to_vec().into()).collect(),
+        revocation_lists: certificates
+            .credentials()
+            .revocations()
+            .lists()
+            .digests()
+            .iter()
+            .map(|it| it.to_vec().into())
+            .collect(),
         key_bytes_max: limits.key_bytes_max,
         value_bytes_max: limits.value_bytes_max,
         leases_max: limits.leases_max,

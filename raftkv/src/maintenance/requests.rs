@@ -15,7 +15,6 @@ use protocol::proto::operations::{self, LogPart};
 use protocol::proto::{admin, control};
 use raft::{LogRange, NodeId, RepairId};
 use replica::consensus::driver::Input;
-use replica::serving::access::Permissions;
 use replica::serving::requests::ReadLevel;
 use replica::serving::{history, undo};
 use std::sync::Arc;
@@ -38,9 +37,9 @@ impl Maintenance {
                 if encoded.len() > REQUEST_BYTES_MAX {
                     self.gate.enter(caller.clone(), Intent::Route(Operation::Migrate)).await?;
                 }
-                let control::Request { kind, user } = decode(encoded)?;
+                let control::Request { kind, user, credential } = decode(encoded)?;
                 let request = kind.ok_or_else(unsupported)?;
-                let caller = self.gate.rules.on_behalf_of(caller, user);
+                let caller = self.gate.rules.on_behalf_of(caller, user.as_deref(), &credential)?;
                 let ticket = self.gate.enter(caller, Intent::Control(&request)).await?;
                 ticket.finish(self.control(&ticket, request).await)
             }
@@ -109,12 +108,9 @@ impl Maintenance {
             )
             .encode_to_vec());
         }
-        if let Control::CopyPassword(password) = &request {
-            let sender = Permissions::of(ticket.admitted.requester());
-            let reply = replica::serving::control::copy_password(&**self.executor.service.host(), &sender, password);
-            return Ok(reply.await?.encode_to_vec());
-        }
-        let reply = replica::serving::control::execute(&self.executor.service, &request).await?;
+        let reply =
+            replica::serving::control::execute(&self.executor.service, &ticket.admitted.permissions(), &request)
+                .await?;
         self.has_controlled.notify_one();
         Ok(reply.encode_to_vec())
     }
@@ -157,12 +153,12 @@ impl Maintenance {
                 Vec::new()
             }
             Operate::Hold(request) => {
-                undo::hold(&self.executor.service, ticket.admitted.requester(), request).await?;
+                undo::hold(&self.executor.service, ticket.admitted.permissions(), request).await?;
                 Vec::new()
             }
             Operate::CheckWrites(request) => {
                 let quotas = ticket.quotas().quotas;
-                undo::check_writes(&self.executor.service, ticket.admitted.requester(), request, quotas)
+                undo::check_writes(&self.executor.service, ticket.admitted.permissions(), request, quotas)
                     .await?
                     .encode_to_vec()
             }

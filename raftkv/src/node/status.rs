@@ -276,6 +276,7 @@ impl NodeStatus {
             background_errors: self.background_errors,
             disk_free_bytes: self.disk_free_bytes,
             certificate_expires: self.certificate_expires,
+            format: self.format,
         }
     }
 }

@@ -99,6 +99,7 @@ impl Handles {
                 recovered.shared.clone(),
                 access_log.clone(),
                 certificates.credentials().revocations().clone(),
+                certificates.trust_of_clients(),
             )),
             access_log,
             times: RequestTimes::new(),
@@ -124,7 +125,13 @@ impl Handles {
         let executor = Executor::new(service, node.clone(), certificates.credentials().clone());
         let is_planned = config.cluster.joining || recovered.directories.needs_confirmations();
         let started_empty = is_planned && !crate::node::disk::quarantine::is_used(&config.node.data_dir);
-        let health = Arc::new(Health::new(node.clone(), metrics.clone(), recovered.disk.clone(), started_empty));
+        let health = Arc::new(Health::new(
+            node.clone(),
+            metrics.clone(),
+            recovered.disk.clone(),
+            started_empty,
+            config.api.insecure_allow_anonymous,
+        ));
         Handles { clock, first_timestamp, metrics, node, executor, health, certificates }
     }
 

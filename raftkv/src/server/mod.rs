@@ -188,14 +188,17 @@ impl Node {
     }
 
     /// Returns a cluster client for the program that embeds this node. The client contacts this
-    /// node first, and authenticates with this node's certificate.
+    /// node first, and authenticates with this node's certificate. It has the permissions of the user `admin`.
     ///
     /// # Errors
     /// Fails if a client cannot dial the node's own address.
     pub fn client(&self) -> Result<client::Client, client::BuildError> {
         let listed = self.local.members.view().members.get(&self.local.members.own()).cloned();
         let address = listed.map_or_else(|| self.config.own_member().client.clone(), |own| own.client_address);
-        client::Client::builder().endpoints([address]).credentials(self.credentials.clone()).build()
+        client::Client::builder()
+            .endpoints([address])
+            .credentials(self.credentials.clone().acting_as(pki::FIRST_USER))
+            .build()
     }
 
     /// Returns the addresses at which clients reach the other members.

@@ -169,7 +169,7 @@ impl ServiceHost for ServerHost {
                 client: member.client_address.clone(),
             })
             .collect();
-        match joining_files(&self.inherited.cluster, &self.inherited.retention, &members, request.node, request.https) {
+        match joining_files(&self.inherited, &self.node.inherited(), &members, request.node, request.https) {
             Ok(files) => Response::NodeConfig(wire::NodeConfigReply {
                 cluster: self.inherited.cluster.id.clone(),
                 files: files.into_iter().map(|(path, text)| wire::NodeFile { path, text }).collect(),
@@ -213,10 +213,6 @@ impl GateHost for ServerHost {
 
     fn ledger(&self) -> &Ledger {
         &self.node.ledger
-    }
-
-    fn revocation(&self, caller: &Caller) -> Option<String> {
-        self.node.clients.revocation(caller.source.as_ref()?)
     }
 
     fn cluster(&self) -> &str {

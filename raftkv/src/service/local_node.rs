@@ -18,6 +18,7 @@ use crate::node::peers::removal::Removal;
 use crate::node::status::StatusReporter;
 use crate::node::threads::reads::ReadQueue;
 use crate::node::threads::watches::WatchHub;
+use backup::Inherited;
 use protocol::sharing::{Account, Ledger, Reservation, Source};
 use raft::{Changed, NodeId};
 use replica::cluster::members::Members;
@@ -88,6 +89,11 @@ impl LocalNode {
     /// Returns the account of a client of this node. A member has already counted the requests that it forwards.
     pub(crate) fn client_account<'s>(&'s self, source: Option<&'s Source>) -> Option<&'s Account> {
         source?.attachment().map(|_connection: &Reservation| self.ledger.account(source))
+    }
+
+    /// The restrictions in this node's files.
+    pub(crate) fn inherited(&self) -> Inherited {
+        Inherited { revocation_lists: self.clients.lists().pem().to_owned(), logs_writes: self.access_log.has_writes }
     }
 
     /// Whether the state may still be older than what this node served before it crashed.

@@ -4,6 +4,7 @@ use crate::common::https::{HttpAnswer, http2, request, request_as_nobody, stream
 use crate::common::{Cluster, DEADLINE, TestNode, eventually};
 use axum::body::{Body, Bytes, HttpBody};
 use hyper::Request;
+use protocol::proto::control::RecordChange;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -414,8 +415,9 @@ async fn a_token_replaces_the_certificate_until_it_is_revoked() {
     let mut cluster = Cluster::start(3).await;
     cluster.agreed_leader().await;
     let admin = cluster.client();
-    let (id, token, row) = pki::token::TokenRow::create("ci".into(), crate::common::DEADLINE);
-    admin.put((pki::token::key_of(&id), serde_json::to_vec(&row).unwrap())).await.unwrap();
+    let (id, token, row) = pki::token::TokenRow::create("admin".into(), crate::common::DEADLINE);
+    let record = pki::token::record_of(&id);
+    admin.change_record(RecordChange::write(record.clone(), serde_json::to_vec(&row).unwrap(), None)).await.unwrap();
     let ask = |node, token: &str| {
         let request = Request::put("/v1/kv/a").header("authorization", format!("Bearer {token}"));
         request_as_nobody(&cluster, node, request.body(Body::from("1")).unwrap())
@@ -426,18 +428,11 @@ async fn a_token_replaces_the_certificate_until_it_is_revoked() {
         assert_eq!(ask(node, &token).await.status, 204);
         assert_eq!(ask(node, &other).await.status, 401);
     }
-    admin.delete(client::Delete::key(pki::token::key_of(&id))).await.unwrap();
-    let refused = async {
-        loop {
-            // A follower learns of the change a moment later.
-            let answer = ask(&cluster.nodes[0], &token).await;
-            if answer.status == 401 {
-                return answer;
-            }
-        }
-    };
-    let revoked = tokio::time::timeout(DEADLINE, refused).await.unwrap();
-    assert!(revoked.json()["detail"].to_string().contains("revoked"), "{revoked:?}");
+    admin.change_record(RecordChange::removal(record)).await.unwrap();
+    for node in &cluster.nodes {
+        let revoked = ask(node, &token).await;
+        assert!(revoked.status == 401 && revoked.json()["detail"].to_string().contains("revoked"), "{revoked:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -207,7 +207,8 @@ async fn an_added_node_serves_https_with_a_certificate_of_its_own() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: make test-all"]
 async fn a_cluster_grows_replaces_a_node_and_shrinks_under_writes() {
-    let mut cluster = Cluster::start(1).await;
+    // With access control, a leader without a majority would not even begin a change.
+    let mut cluster = Cluster::start_open(1).await;
     let load = Arc::new(Load::default());
     let writers: Vec<_> =
         (0..WRITERS).map(|writer| tokio::spawn(write(cluster.client(), writer, load.clone()))).collect();

@@ -110,7 +110,8 @@ async fn a_lease_belongs_to_its_client_even_if_a_follower_forwards_the_request()
 #[tokio::test(flavor = "multi_thread")]
 async fn a_quota_on_connections_refuses_the_next_connection() {
     let cluster = Cluster::start(1).await;
-    cluster.sh("raftkv-cli user add other; raftkv-cli user certificate other --ca-dir out/ca --out other
+    cluster.sh("raftkv-cli role add all; raftkv-cli role grant all read-write --prefix a
+        raftkv-cli user add other --role all; raftkv-cli user certificate other --ca-dir out/ca --out other
         raftkv-cli quota set --user other --connections 1");
     let other = "raftkv-cli --cert other/client.crt --key other/client.key";
     let watch = cluster.spawn(&format!("{other} watch a"), "watch.log");
@@ -172,7 +173,7 @@ async fn top_names_the_busiest_caller_and_prefix_only_to_root() {
         top["callers"].as_array()?.iter().find(is_watcher)?["bytes_out_per_second"].as_u64().filter(|bytes| *bytes > 0)
     })
     .await;
-    for command in ["top --once", "quota list", "quota set --user busy --rate 9", "du"] {
+    for command in ["top --once", "quota list", "quota set --user busy --rate 9", "du other/"] {
         cluster.says(&format!("{busy} {command}"), 7, "error");
     }
     assert_eq!(cluster.sh(&format!("{busy} du busy/")), "busy/jobs/\t1\t16");
@@ -202,7 +203,7 @@ async fn a_token_for_metrics_can_do_nothing_else() {
         let asked = Request::builder().method(method).uri(path).header("authorization", format!("Bearer {token}"));
         request_as_nobody(&cluster, &cluster.nodes[0], asked.body(Body::empty()).unwrap()).await.status.as_u16()
     };
-    for step in ["true", "raftkv-cli auth enable --become-root"] {
+    for step in ["true", "raftkv-cli auth disable"] {
         cluster.sh(step);
         assert_eq!([status("GET", "/metrics").await, status("GET", "/raft/health").await], [200, 200]);
         for (method, path) in

@@ -18,17 +18,17 @@ async fn endless_input_is_rejected_with_its_limit() {
     fs::write(cluster.path("age.key"), age::pq::Identity::generate().to_string().expose_secret()).unwrap();
     cluster.sh("cp -r out/n1 node; ln -sf /dev/zero node/node.key");
     for (line, code, words) in [
-        ("raftkv-cli get a --ca /dev/zero", 7, "limit of 4 MiB"),
-        ("raftkv-cli get a --cert /dev/zero", 7, "limit of 4 MiB"),
-        ("raftkv-cli get a --key /dev/zero", 7, "limit of 4 MiB"),
-        ("raftkv-cli login - </dev/zero", 2, "limit of 4 MiB"),
+        ("raftkv-cli get a --ca /dev/zero", 7, "limit of 6 MiB"),
+        ("raftkv-cli get a --cert /dev/zero", 7, "limit of 6 MiB"),
+        ("raftkv-cli get a --key /dev/zero", 7, "limit of 6 MiB"),
+        ("raftkv-cli login - </dev/zero", 2, "limit of 6 MiB"),
         ("raftkv-cli user password ann </dev/zero", 2, "limit of 64 KiB"),
         (&format!("raftkv-cli import {etcd} --etcd-user root </dev/zero"), 2, "limit of 64 KiB"),
-        (&format!("raftkv-cli migrate {etcd} --etcd-ca /dev/zero"), 2, "limit of 4 MiB"),
-        ("raftkv-cli user certificate ann --ca-dir ca --out ann", 1, "limit of 4 MiB"),
-        ("raftkv-cli cert renew --ca out/ca --dir client", 2, "limit of 4 MiB"),
-        ("raftkv-cli cert revoke /dev/zero", 2, "limit of 4 MiB"),
-        ("raftkv-cli context add mine --from .", 2, "limit of 4 MiB"),
+        (&format!("raftkv-cli migrate {etcd} --etcd-ca /dev/zero"), 2, "limit of 6 MiB"),
+        ("raftkv-cli user certificate ann --ca-dir ca --out ann", 1, "limit of 6 MiB"),
+        ("raftkv-cli cert renew --ca out/ca --dir client", 2, "limit of 6 MiB"),
+        ("raftkv-cli cert revoke /dev/zero", 2, "limit of 6 MiB"),
+        ("raftkv-cli context add mine --from .", 2, "limit of 6 MiB"),
         ("RAFTKV_CONTEXTS=/dev/zero raftkv-cli context list", 2, "larger than"),
         ("raftkv-cli shell </dev/zero", 2, "limit of 16 MiB"),
         ("raftkv-cli put a @/dev/zero", 2, "the limit is"),
@@ -36,11 +36,11 @@ async fn endless_input_is_rejected_with_its_limit() {
         ("raftkv-cli receipt verify /dev/zero --trust /dev/zero", 2, "the limit is"),
         ("raftkv-cli import /dev/zero --dry-run", 2, "not in a format"),
         ("raftkv-cli snapshot verify damaged --identity age.key", 9, "encryption header"),
-        ("raftkv start --config /dev/zero", 2, "limit of 4 MiB"),
-        ("raftkv check --config /dev/zero", 2, "limit of 4 MiB"),
-        ("raftkv join --dir new - </dev/zero", 2, "limit of 4 MiB"),
-        ("raftkv backup --to kept --ca /dev/zero", 7, "limit of 4 MiB"),
-        ("raftkv backup --to kept --dir node", 7, "limit of 4 MiB"),
+        ("raftkv start --config /dev/zero", 2, "limit of 6 MiB"),
+        ("raftkv check --config /dev/zero", 2, "limit of 6 MiB"),
+        ("raftkv join --dir new - </dev/zero", 2, "limit of 6 MiB"),
+        ("raftkv backup --to kept --ca /dev/zero", 7, "limit of 6 MiB"),
+        ("raftkv backup --to kept --dir node", 7, "limit of 6 MiB"),
     ] {
         cluster.says(&with_memory(2048, line), code, words);
     }

@@ -6,6 +6,5 @@ mod golden;
 mod import;
 mod input_limits;
 mod options;
-mod own_keys;
 mod single_command;
 mod usage;

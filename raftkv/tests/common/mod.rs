@@ -222,6 +222,17 @@ impl Cluster {
         }
     }
 
+    /// Like [`start`](Self::start), for a cluster in which every client may do everything.
+    pub async fn start_open(count: u16) -> Cluster {
+        let cluster = Cluster::start(count).await;
+        cluster.disable_access_control().await;
+        cluster
+    }
+
+    pub async fn disable_access_control(&self) {
+        self.client().change_access(client::AccessChange::Disable).await.unwrap();
+    }
+
     pub fn out(&self) -> PathBuf {
         self.folder.path().join("out")
     }

@@ -1,8 +1,9 @@
-//! Tests clusters in which version 0.3.0 still uses a format in which this version does not serve
-//! (`docs/decisions/0047-formats.md`). `make test-upgrade` runs these tests.
+//! Tests clusters in which some members run version 0.3.0 (`docs/decisions/0047-formats.md`).
+//! `make test-upgrade` runs these tests.
 
 use crate::common::https::request;
 use crate::common::{Cluster, TestNode, eventually, tool};
+use crate::security::tokens::can_write;
 use axum::body::Body;
 use hyper::Request;
 use std::process::Command;
@@ -66,4 +67,31 @@ async fn a_node_serves_under_a_leader_in_format_2_and_raises_the_format_once_it_
     cluster.until("raftkv-cli leader transfer 4").await;
     assert_eq!(cluster.sh("raftkv-cli lock job -- echo held"), "held");
     agree_in_format(&cluster.nodes[..4], 8).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the released programs: make test-upgrade"]
+async fn tokens_work_and_can_be_revoked_throughout_a_rolling_upgrade() {
+    let mut cluster = Cluster::provision(3);
+    cluster.nodes.iter_mut().for_each(start_previous_version);
+    agree_in_format(&cluster.nodes, 8).await;
+    let old_cli = tool("released-d68dd375", "raftkv-cli").display().to_string();
+    let mut kept = vec![cluster.sh(&format!("{old_cli} auth enable --become-root >&2; {old_cli} token create admin"))];
+    let login = cluster.sh(&format!("{old_cli} token create admin --login"));
+    let mut revoked = Vec::new();
+    for node in 0..3 {
+        cluster.nodes[node].stop();
+        cluster.nodes[node].start();
+        cluster.until(&format!("raftkv-cli leader transfer {}", if node == 0 { "n3" } else { "n1" })).await;
+        agree_in_format(&cluster.nodes, if node < 2 { 8 } else { 9 }).await;
+        kept.push(cluster.sh("raftkv-cli token create admin"));
+        revoked.push(cluster.sh("raftkv-cli token create admin"));
+        cluster.sh(&format!("raftkv-cli token revoke {}", revoked[node]));
+        cluster.settled().await;
+        for token in kept.iter().chain(&revoked) {
+            assert_eq!(can_write(&cluster, token).await, kept.contains(token), "after {node} upgrades");
+        }
+    }
+    assert_eq!(cluster.sh("raftkv-cli scan --keys-only"), "k");
+    cluster.sh(&format!("{login} --dir late"));
 }

@@ -67,8 +67,8 @@ async fn a_scan_ends_when_its_role_is_revoked() {
 async fn assert_ends_with_its_token(path: &str, reveals: impl Fn(&str, u64) -> bool) {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[0];
-    let bearer = format!("Bearer {}", cluster.sh("raftkv-cli token create ci"));
-    let key = format!(".raftkv/tokens/{}", cluster.sh("raftkv-cli token list | cut -f 1"));
+    let bearer = format!("Bearer {}", cluster.sh("raftkv-cli token create admin"));
+    let record = pki::token::record_of(&cluster.sh("raftkv-cli token list | cut -f 1"));
     let mut connection = http2_with(&cluster, node, None).await;
     let response = connection.send_request(authorized(get(&url(node, path)), &bearer)).await.unwrap();
     assert_eq!(response.status(), 200);
@@ -76,7 +76,7 @@ async fn assert_ends_with_its_token(path: &str, reveals: impl Fn(&str, u64) -> b
 
     // One client makes both requests, so that a periodic check would come too late.
     let client = cluster.client();
-    assert_eq!(client.delete(client::Delete::key(key)).await.unwrap().deleted, 1);
+    client.change_record(protocol::proto::control::RecordChange::removal(record)).await.unwrap();
     let index = client.put(("app/secret", "1")).await.unwrap().index;
     let mut text = String::new();
     let read = async {

@@ -1,9 +1,9 @@
 //! Tests tokens for nodes and users, and `member replace`.
 
-use crate::common::Cluster;
 use crate::common::bed::{Bed, CLIENT, Machine};
 use crate::common::load::Load;
 use crate::common::shell::{address_options, join_address, node_options};
+use crate::common::{Cluster, eventually};
 use std::sync::Mutex;
 
 const NO_SETTINGS: &str = "unset RAFTKV_ENDPOINTS RAFTKV_CA RAFTKV_CERT RAFTKV_KEY";
@@ -83,7 +83,11 @@ async fn a_cluster_grows_replaces_every_node_and_shrinks_with_a_linearizable_his
     load.finish().await;
     cluster.agreed_leader().await;
     cluster.says("raftkv-cli health", 0, "3 of 3 voters work");
-    assert_eq!(cluster.sh("raftkv-cli token list; raftkv-cli scan --prefix .raftkv/promotions"), "");
+    assert_eq!(cluster.sh("raftkv-cli token list"), "");
+    eventually("the request to go", async || {
+        cluster.client().records("promotions/").await.unwrap().is_empty().then_some(())
+    })
+    .await;
     cluster.until("ls out/{c,d,e}/issuer.key").await;
 }
 
@@ -131,7 +135,7 @@ async fn bad_tokens_are_named_and_leave_nothing() {
     cluster.says(&format!("raftkv join --dir n2 {used} --no-start"), 0, "the cluster will have two voters");
     cluster.sh(&format!("raftkv-cli token revoke {revoked}"));
     cluster.until("[ \"$(raftkv-cli token list | cut -f 2,5)\" = $'n5\\tjoin' ]").await;
-    let login = cluster.sh("raftkv-cli token create ann --login | cut -d ' ' -f 3");
+    let login = cluster.sh("raftkv-cli token create admin --login | cut -d ' ' -f 3");
     let members = cluster.sh("raftkv-cli member list");
     for (token, code, words) in [
         (&*used, 7, "used already"),
@@ -200,7 +204,7 @@ async fn the_certificate_of_a_removed_node_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_without_room_leaves_no_member_and_no_folder() {
     let cluster = Cluster::start(1).await;
-    let login = cluster.sh("raftkv-cli snapshot save backup; raftkv-cli token create ann --login");
+    let login = cluster.sh("raftkv-cli snapshot save backup; raftkv-cli token create admin --login");
     for command in [
         format!("raftkv-cli member add n2 {} --ca-dir out/ca --out new/n2", address_options()),
         format!("{login} --dir new/ann"),

@@ -109,7 +109,7 @@ async fn a_ca_that_cannot_sign_for_the_cluster_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_ca_rotation_and_the_audit_log_continue() {
-    let mut cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::start_open(1).await;
     cluster.sh("raftkv-cli audit enable; raftkv-cli put color green --receipt green; raftkv-cli snapshot save b
                 raftkv-cli user certificate before --ca-dir out/ca --out before
                 raftkv-cli cert rotate-ca --ca out/ca

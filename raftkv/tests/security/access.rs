@@ -105,7 +105,6 @@ fn requests(lease: u64) -> Vec<(Request, &'static str)> {
         (Request::Put(wire::PutRequest { condition, ..put() }), "--bR--"),
         (Request::Put(wire::PutRequest { lease: lease_id, ..put() }), "---R--"),
         (Request::Get(wire::GetRequest { key: "a/1".into(), ..wire::GetRequest::default() }), "r-bR--"),
-        (Request::Get(wire::GetRequest { key: ".raftkv/x".into(), ..wire::GetRequest::default() }), "---R--"),
         (transaction(vec![compare()], vec![]), "r-bR--"),
         (transaction(vec![], vec![nested(read())]), "r-bR--"),
         (transaction(vec![], vec![Kind::Put(put())]), "-wbR--"),
@@ -119,7 +118,7 @@ fn requests(lease: u64) -> Vec<(Request, &'static str)> {
         ),
         (Request::LeaseShow(wire::LeaseShowRequest { id: lease, keys: false }), "rwbR--"),
         (Request::LeaseShow(wire::LeaseShowRequest { id: lease, keys: true }), "---R--"),
-        (Request::LeaseList(wire::LeaseListRequest::default()), "---R--"),
+        (Request::LeaseList(wire::LeaseListRequest::default()), "rwbR--"),
         (Request::LeaseKeepAlive(wire::LeaseKeepAliveRequest { id: lease }), "---R--"),
         (Request::LeaseRevoke(wire::LeaseRevokeRequest { id: lease, session: None }), "---R--"),
         (Request::SessionOpen(wire::SessionOpenRequest::default()), "rwbR--"),
@@ -316,7 +315,8 @@ async fn a_forwarded_alarm_has_the_permissions_of_its_user_and_only_a_member_can
     {
         let (connection, _) = ClientConnection::connect(node.client_address(), sender, DEADLINE).await.unwrap();
         let kind = Some(Kind::DisarmAlarm(control::Alarm { member: 1, kind: 1 }));
-        let reply = connection.maintain(&control::Request { kind, user: Some(user.to_owned()) }).await;
+        let reply =
+            connection.maintain(&control::Request { kind, user: Some(user.to_owned()), ..Default::default() }).await;
         let denial = reply.err().map(|error| error.to_string());
         let expected = (!is_allowed).then_some("this needs the role `root`, which user `reader` does not have");
         assert_eq!(denial.as_deref(), expected, "{user}");

@@ -42,7 +42,7 @@ async fn changes_and_denials_are_logged_with_their_user_but_without_secrets() {
     cluster.run("cert revoke --user writer");
     logs(&cluster, admin, "revoke_certificates", "ok", "writer").await;
     let token = cluster.run("token create both");
-    logs(&cluster, admin, "put", "ok", ".raftkv/tokens/").await;
+    logs(&cluster, admin, "create_token", "ok", "both").await;
     let delete = client::Operation::delete(client::Delete::range(client::Range::prefix(".r")));
     cluster.client().transaction(client::Transaction::new().then(delete)).await.unwrap();
     logs(&cluster, admin, "transaction", "ok", ".r").await;

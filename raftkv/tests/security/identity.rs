@@ -66,8 +66,8 @@ async fn a_client_on_the_peer_port_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_may_use_the_client_port() {
-    let cluster = Cluster::start(1).await;
+async fn a_node_may_use_the_client_port_of_an_open_cluster() {
+    let cluster = Cluster::start_open(1).await;
     let node = cluster.out().join("n1");
     let output = put(
         cluster.nodes[0].client_address(),

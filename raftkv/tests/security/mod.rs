@@ -2,10 +2,11 @@
 
 pub(crate) mod access;
 mod access_log;
+mod defaults;
 mod file_modes;
 mod identity;
 mod matrix;
 mod restarts;
 mod revocation;
 pub(crate) mod revocation_lists;
-mod tokens;
+pub(crate) mod tokens;

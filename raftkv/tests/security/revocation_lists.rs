@@ -1,6 +1,7 @@
 //! Tests that the lists in `tls.crl` apply to clients and peers, also on open connections.
 
 use crate::common::https::{http2_with, request_with, url};
+use crate::common::shell::address_options;
 use crate::common::{Cluster, DEADLINE, TestNode, eventually, get_stale};
 use crate::security::access::{client_of, credentials, folder};
 use axum::body::Body;
@@ -58,6 +59,7 @@ async fn with_empty_lists(count: u16) -> Cluster {
         node.set("tls", "crl", "list.crl");
     }
     cluster.start_all().await;
+    cluster.disable_access_control().await;
     cluster
 }
 
@@ -134,7 +136,7 @@ async fn an_unusable_file_keeps_the_previous_lists_and_prevents_a_start() {
     for (prepare, words) in [
         ("true", "list.crl: no such file"),
         ("touch out/n1/list.crl", "neither one complete revocation list"),
-        ("truncate -s 5M out/n1/list.crl", "limit of 4 MiB"),
+        ("truncate -s 5M out/n1/list.crl", "limit of 6 MiB"),
         ("export RAFTKV_TLS_CRL=ca.crt", "ca.crt: cannot be used"),
     ] {
         cluster.says(&format!("{prepare}; raftkv start --dir out/n1"), 7, words);
@@ -188,4 +190,40 @@ async fn a_listed_issuer_signs_nothing_and_its_certificates_are_refused() {
     let refusal = cluster.sh(&format!("exec 2>&1; ! {}", log_in("second")));
     assert!(refusal.contains("issuing certificate"), "{refusal}");
     cluster.sh(&format!("raftkv-cli cert renew --ca out/ca; {}", log_in("third")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_member_and_a_restored_cluster_inherit_the_restrictions() {
+    let mut cluster = Cluster::provision(1);
+    let stolen = folder(&cluster, "stolen");
+    let list = list_of(&cluster, &[stolen.join("client.crt")]);
+    install(&cluster.nodes[0], list.der());
+    cluster.nodes[0].set("tls", "crl", "list.crl");
+    cluster.nodes[0].set("access_log", "writes", true);
+    cluster.start_all().await;
+    cluster.sh("raftkv-cli user add stolen --role root");
+    let is_restricted = async |cluster: &Cluster, node: &TestNode| {
+        let put = format!("raftkv-cli put k v --endpoints {}", node.client_address());
+        cluster.says(&format!("{put} --cert {0}/client.crt --key {0}/client.key", stolen.display()), 7, REVOKED);
+        assert!(node.config.access_log.writes, "{}", node.name);
+    };
+
+    cluster.grow("n2").await;
+    cluster.sh(&format!("raftkv-cli member add n3 {} --ca-dir out/ca --out out/n3", address_options()));
+    cluster.adopt("n3");
+    cluster.until("raftkv-cli member promote n3").await;
+    for node in &cluster.nodes {
+        is_restricted(&cluster, node).await;
+    }
+    cluster.sh("raftkv-cli snapshot save backup");
+
+    fs::write(cluster.out().join("n2/revoked.crl"), list_of(&cluster, &[]).der()).unwrap();
+    cluster.until("raftkv-cli status >status 2>&1; grep 'differ in their revocation lists' status").await;
+    for command in ["add n4 --token", "replace n3 n4"] {
+        cluster.says(&format!("raftkv-cli member {command}"), 8, "the members differ in their revocation lists");
+    }
+
+    cluster.nodes.iter_mut().for_each(TestNode::kill);
+    let restored = cluster.restored("backup --ca-dir out/ca", 1).await;
+    is_restricted(&restored, &restored.nodes[0]).await;
 }

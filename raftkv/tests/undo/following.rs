@@ -59,9 +59,9 @@ async fn a_restore_has_the_users_and_settings_of_its_time_and_names_every_bad_fi
     let state = "raftkv-cli get color; raftkv-cli user list -o plain | wc -l; raftkv-cli settings -o plain | grep -c '\\b77\\b' || true";
     assert_eq!(
         cluster.restored(&format!("b --identity key.txt --at {first}"), 1).await.sh(state),
-        "confidential-red1\n1"
+        "confidential-red2\n1"
     );
-    assert_eq!(cluster.restored("b --identity key.txt", 1).await.sh(state), "blue0\n0");
+    assert_eq!(cluster.restored("b --identity key.txt", 1).await.sh(state), "blue1\n0");
     cluster.says(&restore("b --at 1h --identity key.txt"), 1, "the oldest time that can be restored is");
     cluster.says(&restore("b"), 2, "--identity");
     cluster.says(&restore("b/*.snapshot.age --identity key.txt"), 0, "only this full backup");
@@ -85,7 +85,7 @@ async fn a_restore_has_the_users_and_settings_of_its_time_and_names_every_bad_fi
     );
     // The cluster was lost while the full backup of a second chain was being verified.
     cluster.sh(r#"cp -r c d; for file in d/*.age; do cp $file "${file/_20/_21}"; done"#);
-    assert_eq!(cluster.restored("d --identity key.txt", 1).await.sh(state), "blue0\n0");
+    assert_eq!(cluster.restored("d --identity key.txt", 1).await.sh(state), "blue1\n0");
     cluster.says(&format!("rm c/*.head; {}", restore("c --identity key.txt")), 9, ".head is missing");
     cluster.says(&format!("cp b/*.head c; rm c/*.snapshot.age; {}", restore("c")), 9, ".snapshot.age is missing");
 }

@@ -15,11 +15,13 @@ pub(super) fn import(cluster: &Cluster, prefix: &str, count: u32, value: &str) {
 async fn a_rollback_is_one_ordinary_revision_that_spares_leases_and_can_be_undone() {
     let cluster = Cluster::start(3).await;
     cluster.sh("for key in changed deleted same leased-later; do raftkv-cli put app/$key old; done
-         raftkv-cli put app/released lock --ttl 1h; raftkv-cli put other old; raftkv-cli token create ci");
+         raftkv-cli put app/released lock --ttl 1h; raftkv-cli put other old");
     let good = moment().await;
-    cluster.sh(r"raftkv-cli put app/changed new; raftkv-cli del app/deleted; printf '\0\1' | raftkv-cli put app/added -
+    cluster.sh(
+        r"raftkv-cli put app/changed new; raftkv-cli del app/deleted; printf '\0\1' | raftkv-cli put app/added -
          raftkv-cli put app/same old; raftkv-cli del app/released; raftkv-cli put app/acquired lock --ttl 1h
-         raftkv-cli put app/leased-later lock --ttl 1h; raftkv-cli put other new; raftkv-cli del --prefix .raftkv/tokens/");
+         raftkv-cli put app/leased-later lock --ttl 1h; raftkv-cli put other new",
+    );
     let (bad, client) = (cluster.sh("raftkv-cli scan"), cluster.client());
     assert_eq!(
         cluster.sh(&format!("raftkv-cli diff --prefix app/ --at {good} | grep -v lock")),
@@ -48,7 +50,7 @@ async fn a_rollback_is_one_ordinary_revision_that_spares_leases_and_can_be_undon
     assert_eq!(cluster.sh("raftkv-cli scan"), bad);
 
     cluster.sh(&format!("raftkv-cli rollback --prefix '' --at {good} --yes"));
-    assert_eq!(cluster.sh("raftkv-cli get other; raftkv-cli scan --prefix .raftkv/ --count"), "old0");
+    assert_eq!(cluster.sh("raftkv-cli get other"), "old");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,8 +1,8 @@
 //! The commands, and the properties of each command that admission and batching need.
 
 use super::{
-    AccessChange, Alarm, EndedCredentials, HistoryCommand, KeyRange, LeaseLimits, MigrationCommand, Owner, Put,
-    RangeLimits, SessionCall, StoredSettings, Transaction, VALUES_IN_MEMORY_MAX, WorkKind,
+    AccessChange, Alarm, Credential, EndedCredentials, HistoryCommand, KeyRange, LeaseLimits, MigrationCommand, Owner,
+    Put, RangeLimits, RecordChange, SessionCall, StoredSettings, Transaction, VALUES_IN_MEMORY_MAX, WorkKind,
 };
 
 /// The number of responses that a session may store without counting as growth. A client needs
@@ -116,6 +116,8 @@ pub enum Command<'a> {
     ReplaceSettings(Box<StoredSettings>),
     /// Dates the history, or discards a part of it.
     History(HistoryCommand),
+    /// Writes or removes a record.
+    ChangeRecord(RecordChange<'a>),
 }
 
 /// A command in a batch.
@@ -123,16 +125,26 @@ pub enum Command<'a> {
 pub struct BatchItem<'a> {
     /// Its session, if it has one.
     pub session: Option<SessionCall>,
-    /// The user who sent the command, if access control was enabled at that time.
+    /// The user who sent the command, if the command names one.
     pub user: Option<&'a str>,
+    /// The encoded [`Credential`] of the sender, if the command has the form of format 9.
+    pub credential: Option<&'a [u8]>,
     /// The caller that will own the new lease or session.
     pub owner: Option<Box<Owner>>,
     /// The command.
     pub command: Command<'a>,
 }
 
+impl<'a> BatchItem<'a> {
+    /// The credential of the sender, which is empty if the command names none.
+    #[must_use]
+    pub fn credential(&self) -> Credential<'a> {
+        Credential::decode(self.credential.unwrap_or_default()).expect("it was checked when the command was decoded")
+    }
+}
+
 impl Command<'_> {
-    /// Whether the command has neither a session nor a user. Such a command is idempotent, and the
+    /// Whether the command has no session and needs no user. Such a command is idempotent, and the
     /// leader checks the sender's permission before it proposes the command.
     #[must_use]
     pub fn is_control(&self) -> bool {
@@ -143,6 +155,7 @@ impl Command<'_> {
                 | Command::Migrate(_)
                 | Command::ReplaceSettings(_)
                 | Command::History(_)
+                | Command::ChangeRecord(_)
         )
     }
 
@@ -182,7 +195,8 @@ impl Command<'_> {
             | Command::RevokeCertificates { .. }
             | Command::Migrate(_)
             | Command::ReplaceSettings(_)
-            | Command::History(_) => VALUES_IN_MEMORY_MAX,
+            | Command::History(_)
+            | Command::ChangeRecord(_) => VALUES_IN_MEMORY_MAX,
             Command::RaiseFormat { .. }
             | Command::GrantLease { .. }
             | Command::KeepLeaseAlive { .. }
@@ -216,7 +230,8 @@ impl Command<'_> {
             | Command::SetAlarm { .. }
             | Command::RevokeCertificates { .. }
             | Command::ReplaceSettings(_)
-            | Command::History(_) => false,
+            | Command::History(_)
+            | Command::ChangeRecord(_) => false,
         }
     }
 
@@ -232,7 +247,8 @@ impl Command<'_> {
             | Command::RevokeCertificates { .. }
             | Command::Migrate(_)
             | Command::ReplaceSettings(_)
-            | Command::History(_) => true,
+            | Command::History(_)
+            | Command::ChangeRecord(_) => true,
             Command::Put(_)
             | Command::DeleteRange { .. }
             | Command::RaiseFormat { .. }

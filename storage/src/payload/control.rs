@@ -4,6 +4,7 @@
 
 use super::decode::Reader;
 use super::encode::{length_u32, put_bytes};
+use super::records::{CHANGE_RECORD, RecordChange};
 use super::{Command, DecodeError, HistoryCommand, InvalidCommand, KIND_CONTROL, StoredSettings, UnknownFeature};
 use bytes::{BufMut, BytesMut};
 
@@ -339,6 +340,7 @@ pub(super) fn decode_control<'a>(reader: &mut Reader<'a>) -> Result<Command<'a>,
         REPLACE_SETTINGS if (first, second) == (0, 0) => {
             return Ok(Command::ReplaceSettings(Box::new(StoredSettings::decode(reader)?)));
         }
+        CHANGE_RECORD if second == 0 => return Ok(Command::ChangeRecord(RecordChange::decode(first, reader)?)),
         START_COPY => MigrationStep::StartCopy { revision: reader.u64()? },
         COPY => MigrationStep::Copy {
             end: Some(reader.prefixed()?).filter(|end| !end.is_empty()),

@@ -9,13 +9,13 @@ use super::encode::{
 };
 use super::{
     BATCH_VERSION, BatchItem, CONDITION_ABSENT, CONDITION_MOD_REVISION, CONDITION_NONE, CONDITION_VALUE, Command,
-    Compare, CompareTarget, Condition, DecodeError, EndedCredentials, FLAG_END, FLAG_KEEP_LEASE, FLAG_KEEP_VALUE,
-    FLAG_PREVIOUS, FLAG_TIME_TO_LIVE, InvalidCommand, KIND_AS_USER, KIND_CHANGE_ACCESS, KIND_CLOSE_SESSION,
-    KIND_COMPACT, KIND_CONTROL, KIND_DELETE_RANGE, KIND_DELETE_USER, KIND_EXPIRE, KIND_FORWARDED,
+    Compare, CompareTarget, Condition, Credential, DecodeError, EndedCredentials, FLAG_END, FLAG_KEEP_LEASE,
+    FLAG_KEEP_VALUE, FLAG_PREVIOUS, FLAG_TIME_TO_LIVE, InvalidCommand, KIND_AS_USER, KIND_CHANGE_ACCESS,
+    KIND_CLOSE_SESSION, KIND_COMPACT, KIND_CONTROL, KIND_DELETE_RANGE, KIND_DELETE_USER, KIND_EXPIRE, KIND_FORWARDED,
     KIND_FORWARDED_IN_SESSION, KIND_GRANT_LEASE, KIND_KEEP_LEASE_ALIVE, KIND_OPEN_SESSION, KIND_OWNED, KIND_PUT,
-    KIND_RAISE_FORMAT, KIND_REVOKE_LEASE, KIND_TRANSACTION, KeyRange, LeaseBinding, LeaseLimits, NESTING_MAX,
-    Operation, Owner, Put, RangeLimits, RangeRead, Relation, SessionCall, SortBy, Transaction, TransactionError,
-    UnknownFeature, VERSION_WITHOUT_TIME,
+    KIND_RAISE_FORMAT, KIND_REVOKE_LEASE, KIND_SENT_BY, KIND_TRANSACTION, KeyRange, LeaseBinding, LeaseLimits,
+    NESTING_MAX, Operation, Owner, Put, RangeLimits, RangeRead, Relation, SessionCall, SortBy, Transaction,
+    TransactionError, UnknownFeature, VERSION_WITHOUT_TIME,
 };
 
 /// The minimum size of a compare or an operation, used to check whether a declared count is
@@ -109,21 +109,21 @@ pub(super) fn decode_item(bytes: &[u8]) -> Result<BatchItem<'_>, DecodeError> {
         (_, _, 0) => return Err(InvalidCommand::Zero { what: "the sequence number of a command" }.into()),
         _ => (kind, Some(SessionCall { session, sequence, oldest: reader.u64()? })),
     };
-    let (kind, user) = match kind {
-        KIND_AS_USER => {
-            let user = std::str::from_utf8(reader.prefixed()?).map_err(|_| InvalidCommand::Name)?;
-            (reader.u8()?, Some(user))
-        }
-        _ => (kind, None),
+    let mut name = || str::from_utf8(reader.prefixed()?).map_err(|_| InvalidCommand::Name);
+    let (user, credential, kind) = match kind {
+        KIND_AS_USER => (Some(name()?), None, reader.u8()?),
+        KIND_SENT_BY => (Some(name()?).filter(|name| !name.is_empty()), Some(reader.prefixed()?), reader.u8()?),
+        _ => (None, None, kind),
     };
+    credential.map(Credential::decode).transpose()?;
     let owner = (kind == KIND_OWNED).then(|| Owner::decode(&mut reader).map(Box::new)).transpose()?;
     let kind = if owner.is_some() { reader.u8()? } else { kind };
-    if kind == KIND_CONTROL && (session.is_some() || user.is_some() || owner.is_some()) {
+    if kind == KIND_CONTROL && (session.is_some() || (user.is_some() && credential.is_none()) || owner.is_some()) {
         return Err(UnknownFeature::Kind { found: kind }.into());
     }
     let command = decode_command(kind, &mut reader)?;
     reader.finish()?;
-    Ok(BatchItem { session, user, owner, command })
+    Ok(BatchItem { session, user, credential, owner, command })
 }
 
 fn decode_command<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Command<'a>, DecodeError> {

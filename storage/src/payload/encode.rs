@@ -5,10 +5,10 @@ use super::control::{put_alarm, put_revocation, put_settings};
 use super::decode::{BatchDecoder, decode_item};
 use super::{
     BATCH_HEADER_BYTES, BATCH_VERSION, BatchItem, CONDITION_ABSENT, CONDITION_MOD_REVISION, CONDITION_NONE,
-    CONDITION_VALUE, Command, Compare, CompareTarget, Condition, DecodeError, FLAG_END, FLAG_KEEP_LEASE,
-    FLAG_KEEP_VALUE, FLAG_PREVIOUS, FLAG_TIME_TO_LIVE, ForwardTag, KIND_AS_USER, KIND_CHANGE_ACCESS,
+    CONDITION_VALUE, Command, Compare, CompareTarget, Condition, DecodeError, EncodedCredential, FLAG_END,
+    FLAG_KEEP_LEASE, FLAG_KEEP_VALUE, FLAG_PREVIOUS, FLAG_TIME_TO_LIVE, ForwardTag, KIND_AS_USER, KIND_CHANGE_ACCESS,
     KIND_CLOSE_SESSION, KIND_COMPACT, KIND_CONTROL, KIND_DELETE_RANGE, KIND_DELETE_USER, KIND_EXPIRE, KIND_GRANT_LEASE,
-    KIND_KEEP_LEASE_ALIVE, KIND_OPEN_SESSION, KIND_OWNED, KIND_PUT, KIND_RAISE_FORMAT, KIND_REVOKE_LEASE,
+    KIND_KEEP_LEASE_ALIVE, KIND_OPEN_SESSION, KIND_OWNED, KIND_PUT, KIND_RAISE_FORMAT, KIND_REVOKE_LEASE, KIND_SENT_BY,
     KIND_TRANSACTION, KeyRange, LeaseBinding, Operation, Owner, Put, RangeRead, SessionCall, TIME_BYTES, Transaction,
     VERSION_WITHOUT_TIME, WorkKind,
 };
@@ -47,6 +47,7 @@ pub struct EncodedCommand {
     is_growth: bool,
     is_repeatable: bool,
     is_renewal: bool,
+    is_control: bool,
     ends_entry: bool,
 }
 
@@ -87,37 +88,50 @@ impl EncodedCommand {
             is_growth: command.is_growth(session),
             is_repeatable: session.is_some() || command.is_repeatable(),
             is_renewal: matches!(command, Command::KeepLeaseAlive { .. }),
+            is_control: command.is_control(),
             ends_entry: matches!(command, Command::DeleteRange { range, limits, .. }
                 if limits.keys_max > super::ORDINARY_KEYS_MAX && range.single_key().is_none()),
         }
     }
 
-    /// Returns the same command, attributed to this user.
+    /// Returns the same command, attributed to this user in the form of format 8. A control command has no user in
+    /// that format. [`Access::sign`](crate::state::Access::sign) chooses the form.
     #[must_use]
     pub fn as_user(&self, user: &str) -> EncodedCommand {
-        self.wrapped(KIND_AS_USER, [&length_u32(user.len()).to_be_bytes(), user.as_bytes()])
+        if self.is_control {
+            return self.clone();
+        }
+        self.wrapped(KIND_AS_USER, &[&length_u32(user.len()).to_be_bytes(), user.as_bytes()])
+    }
+
+    /// Returns the same command, attributed to a client in the form of format 9.
+    #[must_use]
+    pub fn sent_by(&self, user: Option<&str>, credential: &EncodedCredential) -> EncodedCommand {
+        let user = user.unwrap_or_default().as_bytes();
+        let length = |part: &[u8]| length_u32(part.len()).to_be_bytes();
+        self.wrapped(KIND_SENT_BY, &[&length(user), user, &length(credential.bytes()), credential.bytes()])
     }
 
     /// Returns the same command, with the owner of the lease or the session that it creates. Call this
-    /// before [`as_user`](EncodedCommand::as_user).
+    /// before the command is attributed to its sender.
     #[must_use]
     pub fn owned_by(&self, owner: &Owner) -> EncodedCommand {
-        self.wrapped(KIND_OWNED, [&owner.encode(), &[]])
+        self.wrapped(KIND_OWNED, &[&owner.encode()])
     }
 
-    fn wrapped(&self, kind: u8, prefix: [&[u8]; 2]) -> EncodedCommand {
+    fn wrapped(&self, kind: u8, prefix: &[&[u8]]) -> EncodedCommand {
         // Length, kind and session stay at the front; the prefix and the kind of the command follow.
         let session_bytes = if self.session.is_some() { 24 } else { 16 };
         let (header, body) = self.bytes[4..].split_at(1 + session_bytes);
-        let added_bytes = prefix[0].len() + prefix[1].len() + 1;
+        let added_bytes = prefix.iter().map(|part| part.len()).sum::<usize>() + 1;
         let mut out = BytesMut::with_capacity(self.bytes.len() + added_bytes);
         out.put_u32(length_u32(self.bytes.len() - 4 + added_bytes));
         out.put_u8(kind);
         out.put_slice(&header[1..]);
-        prefix.into_iter().for_each(|part| out.put_slice(part));
+        prefix.iter().for_each(|part| out.put_slice(part));
         out.put_u8(header[0]);
         out.put_slice(body);
-        EncodedCommand { bytes: out.freeze(), ..self.clone() }
+        EncodedCommand { bytes: out.freeze(), ..*self }
     }
 
     /// The session of the command, if it has one.
@@ -309,7 +323,8 @@ fn kind(command: &Command<'_>) -> u8 {
         | Command::RevokeCertificates { .. }
         | Command::Migrate(_)
         | Command::ReplaceSettings(_)
-        | Command::History(_) => KIND_CONTROL,
+        | Command::History(_)
+        | Command::ChangeRecord(_) => KIND_CONTROL,
     }
 }
 
@@ -356,6 +371,7 @@ fn put_body(out: &mut BytesMut, command: &Command<'_>) {
         Command::Migrate(command) => command.encode(out),
         Command::ReplaceSettings(settings) => put_settings(out, settings),
         Command::History(command) => command.encode(out),
+        Command::ChangeRecord(change) => change.encode(out),
     }
 }
 

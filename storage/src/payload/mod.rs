@@ -11,9 +11,11 @@
 //! | `mod` | puts, ranges, limits, and decoding errors |
 //! | `access` | users and roles |
 //! | `control` | alarms, revocations, and the migration from etcd |
+//! | `credential` | the certificate, token or login with which a command was sent |
 //! | `forwarded` | the tags by which a follower recognizes its commands |
 //! | `history` | the times of revisions, and compaction by age |
 //! | `quotas` | quotas, and the owners of leases and sessions |
+//! | `records` | tokens, invitations and pending changes of the membership |
 //! | `settings` | the settings that are stored in the cluster |
 //! | `transaction` | compares and operations, and the rules for a valid transaction |
 //! | `user_deletion` | the credentials that end with their user |
@@ -34,11 +36,13 @@
 mod access;
 mod command;
 mod control;
+mod credential;
 mod decode;
 mod encode;
 mod forwarded;
 mod history;
 mod quotas;
+mod records;
 mod settings;
 mod transaction;
 mod user_deletion;
@@ -46,11 +50,13 @@ mod user_deletion;
 pub use access::{AccessChange, AccessRow, Permission, Role, User};
 pub use command::{BatchItem, Command};
 pub use control::{Alarm, AlarmKind, CopiedLeases, CopiedPair, CutOverStep, MigrationCommand, MigrationStep};
+pub use credential::{Certificate, Credential, EncodedCredential, password_id};
 pub use decode::BatchDecoder;
 pub use encode::{BatchEncoder, EncodedCommand};
 pub use forwarded::ForwardTag;
 pub use history::{CompactionCause, HistoryCommand};
 pub use quotas::{Owner, QuotaKind, Quotas};
+pub use records::RecordChange;
 pub use settings::StoredSettings;
 pub use transaction::{
     Compare, CompareTarget, NESTING_MAX, Operation, RangeRead, Relation, SortBy, Transaction, TransactionError,
@@ -91,6 +97,8 @@ const KIND_FORWARDED: u8 = 16;
 const KIND_OWNED: u8 = 17;
 /// Has a [`ForwardTag`] in place of the session, and wraps a whole command with its own session.
 const KIND_FORWARDED_IN_SESSION: u8 = 18;
+/// Like [`KIND_AS_USER`], with a name that may be empty and a [`Credential`].
+const KIND_SENT_BY: u8 = 19;
 
 const FLAG_PREVIOUS: u8 = 1 << 0;
 const FLAG_END: u8 = 1 << 1;
@@ -357,8 +365,8 @@ pub enum InvalidCommand {
     /// A put both keeps its key's lease and names another.
     #[error("a put cannot both keep the key's lease and set a new lease")]
     LeaseTwice,
-    /// The name of a user or role is empty, or not UTF-8.
-    #[error("the name of a user or role is empty or not UTF-8")]
+    /// The name of a user, a role or a record is empty, or not UTF-8.
+    #[error("a name is empty or not UTF-8")]
     Name,
     /// The transaction violates a rule.
     #[error(transparent)]

@@ -114,7 +114,7 @@ fn every_command_can_be_decoded() {
         decoded,
         Ok(commands
             .into_iter()
-            .map(|command| owned(BatchItem { session: None, user: None, owner: None, command }))
+            .map(|command| owned(BatchItem { session: None, user: None, credential: None, owner: None, command }))
             .collect::<Vec<_>>())
     );
 }
@@ -136,7 +136,10 @@ fn every_command_in_a_session_can_be_decoded() {
             encoder.append_encoded(&encoded);
             let payload = encoder.take(None);
             let items: Vec<_> = BatchDecoder::new(&payload).collect();
-            assert_eq!(items, [Ok(BatchItem { session: Some(call), user: None, owner: None, command })]);
+            assert_eq!(
+                items,
+                [Ok(BatchItem { session: Some(call), user: None, credential: None, owner: None, command })]
+            );
         }
     }
 }
@@ -173,7 +176,7 @@ fn a_command_can_be_sent_by_a_user() {
             encoder.append_encoded(&encoded);
             let payload = encoder.take(None);
             let items: Vec<_> = BatchDecoder::new(&payload).collect();
-            assert_eq!(items, [Ok(BatchItem { session, user: Some("ann"), owner: None, command })]);
+            assert_eq!(items, [Ok(BatchItem { session, user: Some("ann"), credential: None, owner: None, command })]);
         }
     }
 }
@@ -546,7 +549,7 @@ fn a_batch_with_a_time_has_it_after_the_version() {
         assert_eq!(decoder.time_ms(), time_ms);
         assert_eq!(
             decoder.collect::<Vec<_>>(),
-            [Ok(BatchItem { session: None, user: None, owner: None, command: raise.clone() })]
+            [Ok(BatchItem { session: None, user: None, credential: None, owner: None, command: raise.clone() })]
         );
     }
 }

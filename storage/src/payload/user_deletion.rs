@@ -13,7 +13,7 @@ use bytes::{BufMut, BytesMut};
 pub struct EndedCredentials<'a> {
     /// The subject of a revocation of certificates, and its time in seconds since 1970.
     pub revocation: Option<(&'a [u8], u64)>,
-    /// The keys under which the tokens are stored, in ascending order.
+    /// The [keys of the records](crate::state::Access::key_of_record) of the tokens.
     pub token_keys: Vec<&'a [u8]>,
 }
 

@@ -40,7 +40,7 @@ use super::tables::thresholds::Thresholds;
 use super::tables::times::Times;
 use super::tables::usage::Usage;
 use super::work::Work;
-use crate::format::STATE_FORMAT_OLDEST;
+use crate::format::{Rules, STATE_FORMAT, STATE_FORMAT_OLDEST};
 use crate::payload::StoredSettings;
 use crate::state::tables::meta::ClusterMeta;
 use bytes::Bytes;
@@ -110,7 +110,7 @@ impl<E: Engine> StateMachine<E> {
                     cluster_meta,
                     in_memory,
                     audit: Audit::default(),
-                    format_max: E::FORMAT_MAX,
+                    format_max: STATE_FORMAT,
                     bounds: RunBounds::default(),
                     thresholds: Thresholds::default(),
                     rewritten_bytes: 0,
@@ -162,10 +162,10 @@ impl<E: Engine> StateMachine<E> {
         self.cluster_meta.format
     }
 
-    /// Whether the state belongs to a new cluster: no command has raised its format or written a key.
+    /// See [`StateReader::is_new`].
     #[must_use]
     pub fn is_new(&self) -> bool {
-        self.cluster_meta.format == STATE_FORMAT_OLDEST && self.progress.revision == Progress::EMPTY.revision
+        self.reader.is_new()
     }
 
     /// The cluster's time in milliseconds since 1970: the greatest time in any applied batch. Zero
@@ -301,6 +301,7 @@ impl<E: Engine> StateMachine<E> {
                 }
                 self.reader.publish(progress.revision);
                 self.reader.publish_time(self.cluster_meta.time_ms);
+                self.reader.publish_format(self.cluster_meta.format);
                 self.reader.publish_restrictions(&self.in_memory.restrictions);
                 Ok(())
             }
@@ -401,8 +402,8 @@ impl<E: Engine> StateMachine<E> {
             };
         };
         let format = meta::decode_format(&format)?;
-        if !(STATE_FORMAT_OLDEST..=E::FORMAT_MAX).contains(&format) {
-            return Err(StateError::UnknownFormat { found: format, known: E::FORMAT_MAX });
+        if !(STATE_FORMAT_OLDEST..=STATE_FORMAT).contains(&format) {
+            return Err(StateError::UnknownFormat { found: format, known: STATE_FORMAT });
         }
         let time_ms = engine.load(Table::Meta, meta::TIME)?.map_or(Ok(0), |row| meta::decode_time(&row))?;
         let compacted = meta::decode_u64(meta::COMPACTED, &row(&engine, meta::COMPACTED)?)?;
@@ -413,7 +414,7 @@ impl<E: Engine> StateMachine<E> {
             None => meta::decode_membership(meta::BOOTSTRAP, &row(&engine, meta::BOOTSTRAP)?)?,
         };
         let cluster = meta::decode_cluster(&row(&engine, meta::CLUSTER)?)?;
-        let access = AccessControl::new(Access::load(&engine)?);
+        let access = AccessControl::new(Access::load(&engine, Rules::of(format))?);
         let current = access.current.clone();
         let restrictions = Arc::new(Restrictions::load(&engine)?);
         let settings = engine.load(Table::Meta, meta::SETTINGS)?.map(|row| meta::decode_settings(&row));
@@ -440,7 +441,7 @@ impl<E: Engine> StateMachine<E> {
             progress,
             cluster_meta,
             in_memory,
-            format_max: E::FORMAT_MAX,
+            format_max: STATE_FORMAT,
             bounds: RunBounds::default(),
             thresholds: Thresholds::default(),
             rewritten_bytes: 0,

@@ -78,7 +78,7 @@ pub use reclaim::{Reclaimed, Reclaimer};
 pub use restore::replay::{Calendar, Replay, ReplayError, Stop};
 pub use restore::{NewStart, Summary};
 pub use store::{IncomingState, StateStore, StoreError};
-pub use tables::access::{Access, Denied, OWN_KEYS, ROOT, Right, named_leases};
+pub use tables::access::{Access, Denied, KnownCredentials, OWN_KEYS, ROOT, Revoked, Right, named_leases};
 pub use tables::cut_over::{CutOver, CutOverStage};
 pub use tables::layout::{KeyValue, LayoutError};
 pub use tables::lease::{LEASES_MAX, LeaseStatus};

@@ -1,6 +1,6 @@
 //! The outcomes of commands.
 
-use super::tables::access::Denied;
+use super::tables::access::{Denied, Revoked};
 use super::tables::layout::KeyValue;
 use super::tables::restrictions::Restriction;
 use crate::payload::{InvalidCommand, QuotaKind};
@@ -180,8 +180,10 @@ pub enum Outcome {
     },
     /// The user lacks the required permission. Nothing was changed.
     Denied(Denied),
-    /// Access control is enabled, but the command names no user because it was sent before access
-    /// control was enabled. Nothing was changed, and the client may send the command again.
+    /// The sender's credential was revoked earlier in the log. Nothing was changed.
+    Revoked(Revoked),
+    /// The command lacks the user or the credential that the state needs, because it was sent before access control
+    /// was enabled or before the format was raised. Nothing was changed, and the client may send the command again.
     UserMissing,
     /// The response to a format upgrade.
     FormatRaised {
@@ -201,6 +203,10 @@ pub enum Outcome {
     CertificatesRevoked,
     /// The maximum number of revocations exists already.
     RevocationsFull,
+    /// The record was written, or does not exist any more.
+    RecordChanged,
+    /// The records have reached their maximum size.
+    RecordsFull,
     /// The migration has advanced.
     Migrated,
     /// The preconditions of a migration's command do not hold. Nothing was changed.

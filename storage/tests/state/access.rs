@@ -204,7 +204,7 @@ fn a_user_and_its_credentials_end_together_or_not_at_all() {
         );
         let reader = machine.reader();
         let tokens = reader.count(raftkv_storage::payload::KeyRange { start: b"token/", end: None }, None).unwrap();
-        let revoked_at = reader.restrictions().revocations.get(&b"deleted/ann"[..]).copied();
+        let revoked_at = reader.access().revocations().get(&b"deleted/ann"[..]).copied();
         (reader.access().user("ann").is_some(), revoked_at, tokens, reader.revision())
     };
     assert_eq!(delete("bob", 1), (true, None, 3, 4), "only root may delete a user");

@@ -333,9 +333,9 @@ fn the_state_of_another_cluster_or_without_a_description_is_refused() {
         batch.put(table, key, value);
         engine.write(batch).unwrap();
     };
-    write(&engine, Table::Meta, b"format", &9u32.to_be_bytes());
+    write(&engine, Table::Meta, b"format", &(STATE_FORMAT + 1).to_be_bytes());
     let error = StateMachine::open(engine, &bootstrap()).unwrap_err();
-    assert_eq!(error, StateError::UnknownFormat { found: 9, known: STATE_FORMAT });
+    assert_eq!(error, StateError::UnknownFormat { found: STATE_FORMAT + 1, known: STATE_FORMAT });
 
     let headless = MemoryEngine::new();
     write(&headless, Table::History, b"x", b"y");

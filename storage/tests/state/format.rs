@@ -69,10 +69,11 @@ fn the_format_is_raised_one_step_at_a_time_up_to_the_newest() {
         raise(7, 6),
         raise(8, 7),
         raise(9, 8),
+        raise(10, 9),
     ];
     let outcomes = apply_in_runs(&mut machine, &log, &[2]);
     let found: Vec<_> = outcomes.into_iter().flat_map(|applied| applied.results).collect();
-    assert_eq!(found, [2, 3, 3, 4, 4, 5, 6, 7, 8].map(|format| Outcome::FormatRaised { format }));
+    assert_eq!(found, [2, 3, 3, 4, 4, 5, 6, 7, 8, 9].map(|format| Outcome::FormatRaised { format }));
     assert_eq!(machine.format(), STATE_FORMAT);
 }
 

@@ -379,6 +379,6 @@ fn a_revocation_keeps_its_latest_time_across_a_restart() {
     }
     state.restart();
     let expected = [(b"key/b".to_vec(), 3), (b"user/a".to_vec(), 7)];
-    assert_eq!(state.machine.reader().restrictions().revocations, expected.into());
+    assert_eq!(**state.machine.access().revocations(), expected.into());
     state.assert_is_deterministic();
 }

@@ -6,6 +6,7 @@ mod audit;
 mod changes;
 mod compaction;
 mod crash;
+mod credentials;
 mod directory;
 mod format;
 mod history;

@@ -66,7 +66,9 @@ def secure(cluster):
 
 def enable_access_control(cluster):
     cluster.run("raftkv-cli put web/title Home && raftkv-cli put secret value")
-    assert cluster.run(SECURITY.code("raftkv-cli token list")) == ""
+    cluster.run(SECURITY.block("user add frontend"))
+    check_frontend(cluster)
+    cluster.run(SECURITY.code("raftkv-cli auth disable"))
     cluster.run(SECURITY.block("auth enable"))
     check_frontend(cluster)
 

@@ -8,7 +8,7 @@ use protocol::proto::client as wire;
 use protocol::{Request, Response};
 use raft::{Body, Entry, EntryKind, LogIndex, LogPosition, Message, Term};
 use replica::consensus::driver::WriteOutcome;
-use replica::serving::access::{Permissions, Requester};
+use replica::serving::access::Permissions;
 use replica::serving::requests::{KEYS_MAX, Query, RequestLimits, Write, write_reply};
 use storage::payload::BatchEncoder;
 use storage::state::Outcome;
@@ -80,7 +80,7 @@ fn execute(state: &mut State, request: Request) {
     } else if let Request::Transaction(transaction) = request
         && matches!(LIMITS.transaction_write(KEYS_MAX, &transaction), Ok(None))
     {
-        let anybody = Permissions::of(Requester::Unnamed);
+        let anybody = Permissions::of_user("anybody");
         let _answered_or_refused = Query::Transaction(transaction).answer(&LIMITS, &state.machine.reader(), &anybody);
     }
 }

@@ -63,6 +63,7 @@ commands! {
     Command::SetAlarm { .. } => "set an alarm", Generator::Administrator(Administrator::alarm);
     Command::History(HistoryCommand::ForgetResponses) => "forget responses", Generator::Administrator(Administrator::purge);
     Command::RevokeCertificates { .. } => "revoke certificates", Generator::Administrator(Administrator::revocation);
+    Command::ChangeRecord(_) => "change a record", Generator::Leader;
     Command::RaiseFormat { .. } => "raise the format", Generator::Leader;
     Command::History(HistoryCommand::SetClock { .. }) => "set the clock", Generator::Leader;
     Command::History(HistoryCommand::CompactOlder { .. }) => "compact by age", Generator::Leader;
@@ -118,6 +119,9 @@ counters!(OUTCOMES, counter_of_outcome(Outcome) {
     Outcome::AccessChanged { .. } => Some("outcome: access changed"),
     Outcome::AccessOutdated { .. } => Some("outcome: access change outdated"),
     Outcome::Denied(_) => Some("outcome: denied"),
+    Outcome::Revoked(_) => Some("outcome: credential revoked"),
+    Outcome::RecordChanged => Some("outcome: record changed"),
+    Outcome::RecordsFull => Some("outcome: too many records"),
     Outcome::UserMissing => Some("outcome: user missing"),
     Outcome::Restricted(_) => Some("outcome: refused by an alarm or a migration"),
     Outcome::AlarmSet => Some("outcome: alarm set"),

@@ -20,9 +20,6 @@ use replica::startup::recovery::Provisioned;
 use std::time::Duration;
 use storage::state::{ResponseLimits, Thresholds};
 
-/// The format of a future version. It has the rules of the newest format, and serves to rehearse upgrades.
-pub(crate) const NEXT_FORMAT: u32 = storage::format::STATE_FORMAT + 1;
-
 /// The cluster's name.
 pub(crate) const CLUSTER: &str = "simulated";
 /// A limit above that of native clients, which permits deletes without the overlay, as etcd's API does.
@@ -42,6 +39,7 @@ const SMALL_THRESHOLDS: Thresholds = Thresholds {
     alarms_max: 2,
     revocations_max: 5,
     notes_bytes_max: 40,
+    records_bytes_max: 400,
     responses: ResponseLimits { responses_max: 12, reserved: 2, inline_bytes_max: 200 },
 };
 
@@ -80,6 +78,8 @@ pub struct Settings {
     pub compacts_early: bool,
     /// Whether two clients change users and roles, and switch access control on and off.
     pub access: bool,
+    /// Whether the cluster begins with access control.
+    pub begins_guarded: bool,
     /// The number of watching clients.
     pub watchers: usize,
     /// Whether an administrator raises alarms and revokes certificates.
@@ -130,6 +130,7 @@ impl Settings {
         let spares = if faults.is_on(FaultKind::MembershipChanges) { random.index(5) + 1 } else { 0 };
         let election_timeout = Duration::from_millis(*random.pick(&[300, 500, 1000]));
         let migrates = random.chance(200);
+        let access = random.chance(250);
         Settings {
             founders,
             spares,
@@ -165,7 +166,8 @@ impl Settings {
                 keep_age: if random.chance(200) { Some(Duration::from_secs(*random.pick(&[3, 20]))) } else { None },
             },
             compacts_early: random.chance(300),
-            access: random.chance(250),
+            access,
+            begins_guarded: access && random.chance(500),
             watchers: random.index(5),
             administers: migrates || random.chance(250),
             migrates,
@@ -223,7 +225,12 @@ impl Settings {
             .with(Setting::CompactAgeMin, 2000)
             .with(Setting::LeasesMax, self.limits.leases_max.into())
             .with(Setting::LeaseKeysMax, self.limits.lease_keys_max.into());
-        FileSettings { values, delete_keys_max: self.delete_keys_max, ignores_cluster_timeouts: false }
+        FileSettings {
+            values,
+            delete_keys_max: self.delete_keys_max,
+            ignores_cluster_timeouts: false,
+            admits_anonymous: !self.begins_guarded,
+        }
     }
 
     /// Returns the total number of nodes in the run.

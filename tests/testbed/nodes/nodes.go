@@ -59,7 +59,7 @@ type Node struct {
 
 // Status is a part of a node's status page.
 type Status struct {
-	Node, Term int
+	Node, Term, Format int
 	// Leader is 0 if the node knows no leader.
 	Leader              int
 	UnderRepair         bool `json:"under_repair"`

@@ -136,6 +136,8 @@ impl Framed for Request {
 pub struct OnBehalf<'a> {
     /// The user whose permissions apply.
     pub user: Option<&'a str>,
+    /// The credential with which the client was identified, encoded as in the log.
+    pub credential: &'a [u8],
     /// The connection of the client, by which the leader shares its capacity.
     pub caller: Option<&'a Source>,
 }
@@ -146,6 +148,7 @@ pub(crate) fn encode_forwarded(message: &Request, client: OnBehalf<'_>, out: &mu
     message.encode(&mut frame, request);
     let forwarded = ForwardedRequest {
         user: client.user.map(str::to_owned),
+        credential: client.credential.to_vec().into(),
         body: frame.split_off(ENVELOPE_BYTES).freeze(),
         kind: frame[KIND_AT].into(),
         caller_name: client.caller.and_then(Source::name).map(ToString::to_string),

@@ -41,6 +41,7 @@
 
 use crate::client::activity::Activity;
 use crate::client::admin::{self, AdminReply};
+use crate::client::codec::OnBehalf;
 use crate::client::codec::kind;
 use crate::client::enrolment::{ENROLMENTS_MAX, EnrollingClient};
 use crate::client::relay::RELAYS_MAX;
@@ -137,9 +138,8 @@ pub trait ClientService: Send + Sync + 'static {
         }
     }
 
-    /// Handles one request that a member forwards for a user. By default, refuses it.
-    fn call_of_user(&self, user: &str, request: Request, responder: Responder) {
-        let _unused = (user, request);
+    /// Handles one request that a member forwards for a client. By default, refuses it.
+    fn call_on_behalf(&self, _client: OnBehalf<'_>, _request: Request, responder: Responder) {
         responder.answer(Response::error(wire::ErrorCode::Unsupported, "this node does not accept forwarded requests"));
     }
 
@@ -444,7 +444,9 @@ async fn hello(shared: &ListenerShared, connection: &Connection, client: Identit
         return Err(protocol("the first frame is not Hello".to_owned()));
     };
     let hello = decode_hello(body)?;
-    let source = Arc::new(source_of(&client, connection).with_forwarding(hello.wants_forwarding));
+    let source = Arc::new(
+        source_of(&client, connection).with_forwarding(hello.wants_forwarding).acting_as(hello.user.as_deref()),
+    );
     let activity = Activity::default();
     let slot = shared.service.admit_connection(&client, &source, &activity);
     let slot = slot.map_err(|reason| Refusal::new(RefusalCode::NotTaken, reason))?;

@@ -106,7 +106,7 @@ async fn greet(incoming: Arc<Incoming>, connection: Connection) -> Result<Greete
 async fn read_first_frame(incoming: &Incoming, connection: &Connection) -> Result<Greeted, Refusal> {
     let identity = tls::check_peer(connection, &incoming.shared.cluster, &[Role::Node])?;
     let peer = identity.node_id().expect("only nodes pass the check above");
-    if let Some(reason) = incoming.shared.revocations.until_peer_listed(connection).now_or_never() {
+    if let Some(reason) = incoming.shared.credentials.until_refused(connection).now_or_never() {
         return Err(Refusal::new(RefusalCode::NoIdentity, reason));
     }
     incoming.roster.refusal_for(peer).map_or(Ok(()), Err)?;
@@ -199,7 +199,7 @@ async fn serve(incoming: Arc<Incoming>, greeted: Greeted) {
     }
     let session = Arc::new(SnapshotSession::new(peer, incoming.snapshots.clone()));
     let mut until_refused = pin!(incoming.roster.until_refused(peer));
-    let mut revoked = incoming.shared.revocations.until_peer_listed(&connection);
+    let mut revoked = incoming.shared.credentials.until_refused(&connection);
     let cause = loop {
         tokio::select! {
             reason = &mut revoked => {

@@ -45,7 +45,6 @@ use crate::quic::path::PathOrder;
 use crate::quic::path::tcp_entrance::TcpEntrance;
 use crate::quic::tls::{Credentials, Protocol};
 use crate::quic::{self, Acceptor, Endpoint};
-use crate::revocations::Revocations;
 use bytes::Bytes;
 use incoming::Incoming;
 use outgoing::Queued;
@@ -265,7 +264,7 @@ pub(crate) struct Shared {
     pub(crate) is_leading: AtomicBool,
     pub(crate) limits: PeerLimits,
     pub(crate) order: PathOrder,
-    pub(crate) revocations: Revocations,
+    pub(crate) credentials: Credentials,
     pub(crate) handler: InboundHandler,
     pub(crate) introductions: Option<Arc<dyn Introductions>>,
     /// Serves the requests that other members forward.
@@ -307,7 +306,7 @@ impl PeerLinks {
             is_leading: AtomicBool::new(false),
             limits: config.limits,
             order: config.order,
-            revocations: config.credentials.revocations().clone(),
+            credentials: config.credentials.clone(),
             handler,
             introductions: config.introductions,
             clients: OnceLock::new(),

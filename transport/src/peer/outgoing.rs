@@ -344,7 +344,7 @@ async fn serve(link: &Outgoing, dialler: Dialler<'_>, dialled: &Dialled, return_
     let mut replacement = None;
     let cause = tokio::select! {
         cause = connection.closed() => cause.to_string(),
-        cause = shared.revocations.until_peer_listed(connection) => cause,
+        cause = shared.credentials.until_refused(connection) => cause,
         cause = path.lost(connection, tls::Protocol::Peer) => cause,
         never = probe_when_quiet(connection, path) => never,
         never = link.quality.measure(connection, path.is_tunnel()) => never,

@@ -12,6 +12,7 @@
 
 use crate::quic::etcd_clients::EtcdClientVerifier;
 use crate::quic::tls::{CredentialPaths, certificates, certified_key, root_store};
+use crate::trust::Trust;
 use pki::{ClusterId, CredentialsError, Identity, IdentityError, Subject, may_sign, provider};
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
@@ -37,7 +38,8 @@ pub struct HttpsOptions {
 
 /// Returns the configuration for listening, from the contents of the files at `paths`: `authority` signs the
 /// clients' certificates, and `certificate` and `key` are the server's own. It also accepts clients of the
-/// authorities in the file `others`, unless their certificate has an identity in `cluster`.
+/// authorities in the file `others`, unless their certificate has an identity in `cluster`. The second value
+/// repeats its check of clients.
 ///
 /// # Errors
 /// When a file cannot be used. Each error names the file and the next step.
@@ -47,7 +49,7 @@ pub fn https_config(
     [authority, certificate, key]: [&[u8]; 3],
     others: Option<(&Path, &[u8])>,
     options: HttpsOptions,
-) -> Result<Arc<ServerConfig>, CredentialsError> {
+) -> Result<(Arc<ServerConfig>, Trust), CredentialsError> {
     let own_roots = root_store(&paths.authority, authority)?;
     let mut roots = own_roots.clone();
     let mut listed = Vec::new();
@@ -69,13 +71,13 @@ pub fn https_config(
     let mut config = ServerConfig::builder_with_provider(provider().into())
         .with_protocol_versions(versions)
         .expect("the provider has both versions")
-        .with_client_cert_verifier(verifier)
+        .with_client_cert_verifier(verifier.clone())
         .with_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(certified)));
     config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).into();
     // As on the QUIC ports, the certificate is checked on every connection.
     config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    Ok(Arc::new(config))
+    Ok((Arc::new(config), Trust::new(verifier)))
 }
 
 /// Returns the name of the client that presented these certificates: the name in its identity, or

@@ -21,7 +21,9 @@
 use crate::quic::error::{Refusal, RefusalCode};
 use crate::quic::verifier::{ClientVerifier, OwnCertificate, ServerVerifier};
 use crate::revocations::Revocations;
+use crate::trust::Trust;
 use aws_lc_rs::hmac;
+use futures_util::future::{BoxFuture, FutureExt, select};
 use parking_lot::RwLock;
 use pki::{Certificate, ClusterId, CredentialsError, Identity, IdentityError, Role, provider, without_bom};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
@@ -81,7 +83,10 @@ pub struct Credentials {
     /// The files to read again when a handshake fails.
     paths: Option<Arc<CredentialPaths>>,
     accepts_expired: bool,
+    /// The user for whom a program that embeds a node sends requests.
+    pub(crate) user: Option<&'static str>,
     revocations: Revocations,
+    trust: Trust,
 }
 
 /// The part of [`Credentials`] that a renewal replaces.
@@ -180,14 +185,15 @@ impl Credentials {
     }
 
     /// Uses the certificate, key and authorities of `renewed` for new connections, in all clones.
-    /// Open connections are not affected.
+    /// A node also closes the open connections whose CA it no longer trusts.
     ///
     /// # Panics
     /// If `renewed` has another identity.
     pub fn renew(&self, renewed: &Credentials) {
         assert_eq!(self.identity, renewed.identity, "a renewal keeps the identity");
-        let renewed = renewed.current();
-        *self.current.write() = renewed;
+        let material = renewed.current();
+        *self.current.write() = material;
+        self.trust.replace(&renewed.trust);
     }
 
     /// Allows connections to nodes whose certificates have expired. Use this only to renew those
@@ -195,6 +201,13 @@ impl Credentials {
     #[must_use]
     pub fn accepting_expired(self) -> Credentials {
         Credentials { accepts_expired: true, ..self }
+    }
+
+    /// Lets a client with the certificate of a node act as this user.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn acting_as(self, user: &'static str) -> Credentials {
+        Credentials { user: Some(user), ..self }
     }
 
     /// Refuses the certificates that these lists revoke.
@@ -209,6 +222,21 @@ impl Credentials {
     #[must_use]
     pub fn revocations(&self) -> &Revocations {
         &self.revocations
+    }
+
+    /// Returns the CAs that the other side's certificate must still lead to.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn trust(&self) -> &Trust {
+        &self.trust
+    }
+
+    /// Returns a future that ends with a reason as soon as the other node's certificate is listed as revoked, or its
+    /// CA is no longer trusted. If that is already the case, the first poll returns the reason.
+    pub(crate) fn until_refused(&self, connection: &quinn::Connection) -> BoxFuture<'static, String> {
+        let chain = chain_of(connection);
+        let listed = self.revocations.until_listed(self.revocations.chain(&chain));
+        select(listed, self.trust.until_lost(&chain)).map(|first| first.factor_first().0).boxed()
     }
 
     pub(crate) fn current(&self) -> Arc<Material> {
@@ -250,6 +278,7 @@ impl Credentials {
             cause: IdentityError::Certificate,
         })?;
         let authorities = Certificate::all(&String::from_utf8_lossy(authority));
+        let trust = Trust::new(clients.clone());
         let material = Material { roots, clients, certificate: Arc::new(certified), authorities, expires };
         let current = Arc::new(RwLock::new(Arc::new(material)));
         Ok(Credentials {
@@ -258,7 +287,9 @@ impl Credentials {
             endpoints,
             paths: None,
             accepts_expired: false,
+            user: None,
             revocations: Revocations::default(),
+            trust,
         })
     }
 

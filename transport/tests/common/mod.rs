@@ -121,7 +121,8 @@ impl ClientService for Service {
     }
 
     /// Responds to a get with the user and the key.
-    fn call_of_user(&self, user: &str, request: Request, responder: Responder) {
+    fn call_on_behalf(&self, client: raftkv_transport::OnBehalf<'_>, request: Request, responder: Responder) {
+        let user = client.user.unwrap_or_default();
         let Request::Get(get) = request else { panic!("only gets are passed on here: {request:?}") };
         let kv = wire::KeyValue { value: user.to_owned().into(), key: get.key, ..wire::KeyValue::default() };
         responder.answer(Response::Get(wire::GetReply { header: None, kv: Some(kv) }));

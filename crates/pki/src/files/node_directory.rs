@@ -261,8 +261,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let authority = authority(folder.path());
         let out = folder.path().join("ann");
-        let error = authority.write_client_directory(&out, "Ann Example").unwrap_err();
-        assert!(error.to_string().contains("a-z") && !out.exists(), "{error}");
+        let error = authority.write_client_directory(&out, "ann\n").unwrap_err();
+        assert!(error.to_string().contains("control characters") && !out.exists(), "{error}");
         authority.write_client_directory(&out, "ann").unwrap();
         let read = |name| fs::read_to_string(out.join(name)).unwrap();
         let certificate = crate::Certificate::first(&read("client.crt")).unwrap();

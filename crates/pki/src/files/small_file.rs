@@ -5,15 +5,15 @@ use std::fs::File;
 use std::io::{self, BufRead, ErrorKind, Read};
 use std::path::Path;
 
-/// The maximum size of a file. A bundle of all public CAs takes about a twentieth of it.
-const FILE_BYTES_MAX: u64 = 4 << 20;
+/// The maximum size of a file. It leaves room for a revocation list of 4 MiB that a new member inherits in PEM.
+pub(crate) const FILE_BYTES_MAX: u64 = 6 << 20;
 /// The maximum size of a line that a person would type.
 const LINE_BYTES_MAX: u64 = 64 << 10;
 
 /// Reads a whole file.
 ///
 /// # Errors
-/// Fails with [`ErrorKind::FileTooLarge`] if the file is larger than 4 MiB, or if it cannot be read.
+/// Fails with [`ErrorKind::FileTooLarge`] if the file is larger than 6 MiB, or if it cannot be read.
 pub fn read(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
     read_all(File::open(path)?)
 }

@@ -67,6 +67,7 @@ pub enum Kind {
     Stalled,
     SettingsConflict,
     SettingsDiffer,
+    RestrictionsDiffer,
     TimeoutsIgnored,
     DiskSlow,
     SlowLeader,
@@ -195,7 +196,7 @@ pub fn assess(all: &[Observation], now: u64) -> Verdict {
     problems.extend(of_links);
     problems.extend(cluster::held_leases(all));
     problems.extend(cluster::slow_leader(all).into_iter().chain(cluster::early_compaction(all)));
-    problems.extend(settings::differences(all));
+    problems.extend(settings::differences(all).into_iter().chain(settings::different_restrictions(all)));
     problems.extend(failure.clone());
     problems.sort_by_key(|problem| std::cmp::Reverse(problem.level));
     let level = problems.first().map_or(Level::Ok, |worst| worst.level);

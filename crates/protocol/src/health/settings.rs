@@ -1,7 +1,8 @@
 //! The problems that come from differences between the members' configuration files.
 
 use super::{Kind, Level, Observation, Problem, leader};
-use crate::proto::operations::Settings;
+use crate::formats::counted;
+use crate::proto::operations::{Restrictions, Settings};
 use crate::settings::Difference;
 
 /// Describes the setting that keeps a node from connecting to the others, and the next step.
@@ -35,6 +36,39 @@ pub(super) fn differences(all: &[Observation]) -> Vec<Problem> {
         Problem::of_cluster(Kind::SettingsDiffer, Level::Warning, message, difference.remedy())
     };
     found.into_iter().map(problem).collect()
+}
+
+/// Reports each restriction that a client could avoid by choosing another member.
+pub(super) fn different_restrictions(all: &[Observation]) -> Vec<Problem> {
+    let members = all.iter().filter(|one| one.member.is_some());
+    let known: Vec<_> = members.filter_map(|one| Some((one, one.report.as_ref()?.restrictions?))).collect();
+    let compare = |describe: fn(&Restrictions) -> Option<String>, subject: &str, next: &str| {
+        let mut values = known.iter().filter_map(|(one, it)| Some((one.title(), describe(it)?)));
+        let (first, ours) = values.next()?;
+        let (other, theirs) = values.find(|(_, value)| *value != ours)?;
+        let message = format!("the members differ in {subject}: {ours} on {first}, but {theirs} on {other}");
+        Some(Problem::of_cluster(Kind::RestrictionsDiffer, Level::Warning, message, next))
+    };
+    let differences = [
+        compare(
+            |it| {
+                Some(format!("{} (hash {:016x})", counted(it.revoked_count, "revoked certificate"), it.revoked_digest))
+            },
+            "their revocation lists",
+            "give every member the same lists in the file that tls.crl names",
+        ),
+        compare(
+            |it| Some(it.logs_writes.to_string()),
+            "access_log.writes",
+            "give every member the same value, and restart the changed nodes",
+        ),
+        compare(
+            |it| it.lifts_login_certificate.map(|lifts| lifts.to_string()),
+            "api.insecure_allow_anonymous, which admits the logins without a certificate that etcd refused",
+            "give every member the same value, and restart the changed nodes",
+        ),
+    ];
+    differences.into_iter().flatten().collect()
 }
 
 /// Returns the node with which the others are compared: the leader, or else the first node that can

@@ -14,6 +14,7 @@ pub struct Source {
     address: Option<SocketAddr>,
     key: CallerKey,
     wants_forwarding: bool,
+    acts_as: Option<Arc<str>>,
     pub(super) account: OnceLock<Account>,
     /// A node attaches the reservation that counts the connection, and the certificate.
     attachments: [OnceLock<Box<dyn Any + Send + Sync>>; 2],
@@ -43,6 +44,7 @@ impl Source {
             address,
             key,
             wants_forwarding: false,
+            acts_as: None,
             account: OnceLock::new(),
             attachments: Default::default(),
         }
@@ -58,6 +60,18 @@ impl Source {
     #[must_use]
     pub fn wants_forwarding(&self) -> bool {
         self.wants_forwarding
+    }
+
+    /// Records the user that a native client has asked to act as. Only a node may do that.
+    #[must_use]
+    pub fn acting_as(self, user: Option<&str>) -> Source {
+        Source { acts_as: user.map(Arc::from), ..self }
+    }
+
+    /// See [`acting_as`](Source::acting_as).
+    #[must_use]
+    pub fn acts_as(&self) -> Option<&Arc<str>> {
+        self.acts_as.as_ref()
     }
 
     /// Returns the name of the user, or the name in the certificate.

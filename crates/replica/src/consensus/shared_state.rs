@@ -50,6 +50,12 @@ impl<E: Engine> SharedState<E> {
         self.0.read().0.is_guarded()
     }
 
+    /// See [`StateReader::is_new`].
+    #[must_use]
+    pub fn is_new(&self) -> bool {
+        self.0.read().0.is_new()
+    }
+
     /// Calls `read` with the settings that are stored in the cluster.
     pub fn with_settings<T>(&self, read: impl FnOnce(&StoredSettings) -> T) -> T {
         read(&self.0.read().2)

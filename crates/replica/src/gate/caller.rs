@@ -1,15 +1,19 @@
 //! The sender of a request.
 
 use crate::serving::refusal::Refusal;
+use protocol::proto::client::ErrorCode;
 use protocol::sharing::Source;
 use raft::NodeId;
 use std::sync::Arc;
+use storage::payload::EncodedCredential;
 
 /// Who sends a request, and how it has arrived.
 #[derive(Debug, Clone)]
 pub struct Caller {
     /// The identity whose permissions the request has.
     pub principal: Principal,
+    /// What the principal was identified by. Every state that decides about the request checks it for a revocation.
+    pub credential: EncodedCredential,
     /// The connection, by which callers share the node's capacity.
     pub source: Option<Arc<Source>>,
     /// The API, which determines whether the request waits or is refused.
@@ -66,8 +70,29 @@ impl Api {
 }
 
 impl Caller {
+    /// A caller whose credential cannot be revoked, and whose connection is unknown.
+    #[must_use]
+    pub fn new(principal: Principal, api: Api) -> Caller {
+        Caller { principal, credential: EncodedCredential::default(), source: None, api }
+    }
+
     /// This node itself.
-    pub const LOCAL: Caller = Caller { principal: Principal::Local, source: None, api: Api::Http };
+    #[must_use]
+    pub fn local() -> Caller {
+        Caller::new(Principal::Local, Api::Http)
+    }
+
+    /// The client for which a member has forwarded a request.
+    ///
+    /// # Errors
+    /// When the credential is malformed.
+    pub fn forwarded(user: Option<&str>, credential: &[u8]) -> Result<Caller, Refusal> {
+        let malformed =
+            |cause| Refusal::new(ErrorCode::Invalid, format!("the forwarded credential is malformed: {cause}"));
+        let principal = user.map_or(Principal::Unnamed, |user| Principal::User(user.into()));
+        let credential = EncodedCredential::from_bytes(credential).map_err(malformed)?;
+        Ok(Caller { credential, ..Caller::new(principal, Api::Forwarded) })
+    }
 
     /// Whether a follower forwards the caller's writes. The other callers are redirected to the leader.
     pub(super) fn wants_forwarding(&self) -> bool {

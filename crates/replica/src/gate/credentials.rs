@@ -2,11 +2,14 @@
 
 use super::{Api, Caller, Currency, Gate, GateHost, Intent, Operation, Permission, Principal, Refusal};
 use crate::cluster::migration::{is_barred, login_needs_certificate};
+use crate::serving::login::{self, Login};
+use crate::serving::records;
 use crate::serving::requests::removed;
-use crate::serving::service::{is_replaying, read_failed};
+use crate::serving::service::is_replaying;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use pki::token::{TokenRow, key_of, parse};
+use pki::token::{TokenRow, parse, record_of};
 use protocol::proto::client::Member;
+use storage::state::Revoked;
 
 impl<H: GateHost> Gate<H> {
     /// Whether access control is enabled, as far as this node knows.
@@ -23,13 +26,14 @@ impl<H: GateHost> Gate<H> {
 
     /// Returns the client for which a member has forwarded a request, if the request names one. An empty name
     /// stands for a client without a name. Only a member can speak for somebody else.
-    #[must_use]
-    pub fn on_behalf_of(&self, sender: Caller, user: Option<String>) -> Caller {
+    ///
+    /// # Errors
+    /// When the credential is malformed.
+    pub fn on_behalf_of(&self, sender: Caller, user: Option<&str>, credential: &[u8]) -> Result<Caller, Refusal> {
         let is_member =
             matches!(sender.principal, Principal::Member(id) if self.host().members().view().members.contains_key(&id));
-        let Some(user) = user.filter(|_| is_member) else { return sender };
-        let principal = if user.is_empty() { Principal::Unnamed } else { Principal::User(user.into()) };
-        Caller { principal, api: Api::Forwarded, ..sender }
+        let Some(user) = user.filter(|_| is_member) else { return Ok(sender) };
+        Ok(Caller { source: sender.source, ..Caller::forwarded(Some(user).filter(|it| !it.is_empty()), credential)? })
     }
 
     /// Checks that a client without a certificate may use a password.
@@ -44,20 +48,17 @@ impl<H: GateHost> Gate<H> {
         if is_needed { Err(Refusal::Unauthenticated(why.to_owned())) } else { Ok(()) }
     }
 
-    /// Returns the holder of a token from `raftkv-cli token create`.
+    /// Returns the holder and the ID of a token from `raftkv-cli token create`.
     ///
     /// # Errors
     /// When the token is invalid, or cannot be checked without a leader.
-    pub async fn bearer(&self, token: &str, operation: Operation) -> Result<Principal, Refusal> {
+    pub async fn bearer(&self, token: &str, operation: Operation) -> Result<(Principal, u64), Refusal> {
         let invalid = |why: &str| Refusal::Unauthenticated(why.to_owned());
         let malformed = "the Authorization header must be `Bearer TOKEN`, with a token from `raftkv-cli token create`";
         let (id, secret) = parse(token).ok_or_else(|| invalid(malformed))?;
-        let look_up = || async {
-            let reader = self.host().state().reader();
-            let key = key_of(id);
-            let found = self.host().blocking(move || reader.get(key.as_ref(), None)).await;
-            found.map_err(|cause| read_failed(self.host(), cause))
-        };
+        let name = record_of(id);
+        let id = u64::from_str_radix(id, 16).expect("the ID of a token has twelve hexadecimal digits");
+        let look_up = || async { records::list(self.host(), &name).await.map(|mut found| found.remove(&name)) };
         let prepared = self.prepare_for(operation).await;
         // Without a leader, a recovered state can still tell that a token is only for metrics.
         if is_replaying(self.host()) || self.host().is_removed() {
@@ -70,19 +71,18 @@ impl<H: GateHost> Gate<H> {
             self.make_current(Api::Http, Intent::Route(operation)).await?;
             found = look_up().await?;
         }
-        let unknown = "this token has expired, was revoked, or belongs to another cluster; create a new token with `raftkv-cli token create`";
-        let row = found.and_then(|found| serde_json::from_slice::<TokenRow>(&found.value).ok());
+        let row = found.and_then(|found| serde_json::from_slice::<TokenRow>(&found).ok());
         let now_seconds = self.host().wall_clock_ms() / 1000;
         match (row.as_ref().and_then(TokenRow::as_metrics_token), row) {
-            (Some(row), _) if row.accepts(secret, now_seconds) => Ok(Principal::Monitor(row.name.into())),
+            (Some(row), _) if row.accepts(secret, now_seconds) => Ok((Principal::Monitor(row.name.into()), id)),
             (None, Some(row)) if row.accepts(secret, now_seconds) => {
-                prepared.map(|()| Principal::User(row.name.into()))
+                prepared.map(|()| (Principal::User(row.name.into()), id))
             }
-            _ => Err(invalid(unknown)),
+            _ => Err(invalid(&Revoked::Token.to_string())),
         }
     }
 
-    /// Returns the user of a login token, and a time at which the token is valid: `at_ms`, or else the time that
+    /// Returns the login of a token that is valid at `at_ms`, or else at the time that
     /// `clock_of` reads from another member. Returns `None` while access control is disabled, because logins are
     /// then ignored.
     ///
@@ -97,9 +97,9 @@ impl<H: GateHost> Gate<H> {
         operation: Operation,
         at_ms: u64,
         clock_of: impl Fn(Member) -> F,
-    ) -> Result<Option<(String, u64)>, Refusal> {
+    ) -> Result<Option<Login>, Refusal> {
         let state = self.host().state();
-        let valid_at = |at_ms| self.0.user_of(token, at_ms).zip(Some(at_ms)).filter(|_| state.is_guarded());
+        let valid_at = |at_ms| login::verify(&state.reader().access(), token, at_ms).filter(|_| state.is_guarded());
         self.prepare_for(operation).await?;
         let mut login = valid_at(at_ms);
         if login.is_none() {

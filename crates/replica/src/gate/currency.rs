@@ -16,6 +16,8 @@ use std::time::Duration;
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(7);
 /// The delay before retrying a request that no node has accepted.
 pub const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// How often a request looks whether a new cluster has decided about access control, which takes one commit.
+const FOUNDING_INTERVAL: Duration = Duration::from_millis(5);
 /// As in etcd, a node counts as cut off after this many election timeouts without a leader.
 pub const ELECTION_TIMEOUTS: u32 = 3;
 
@@ -62,12 +64,11 @@ impl<H: GateHost> Gate<H> {
             // Even a state that is behind can deny a request.
             return Err(self.check(caller, row, keys).err().filter(|it| *it != Refusal::Recovering).unwrap_or(behind));
         }
-        // The connection was accepted by an earlier state, and may not have been closed yet.
-        self.host().revocation(caller).map_or_else(|| self.check(caller, row, keys), |why| Err(Refusal::Revoked(why)))
+        self.check(caller, row, keys)
     }
 
-    /// Whether even a recovered state should ask the leader first. Only this node checks the credential of a write
-    /// that it forwards, so it must have caught up once since its start. That must not cost a client its lease.
+    /// Whether even a recovered state should ask the leader first. In format 8, only this node checks the credential
+    /// of a write that it forwards, so it must have caught up once since its start. That must not cost a client its lease.
     /// A native write need not wait, because the driver forwards it only on a recent state, and redirects it otherwise.
     pub(super) fn needs_leader(&self, api: Api, row: &Row) -> bool {
         let may_be_forwarded = api.is_http() && matches!(row.repeat, Repeat::InSession | Repeat::Never);
@@ -116,6 +117,10 @@ impl<H: GateHost> Gate<H> {
                 return Err(refusal);
             }
             self.host().sleep(RETRY_INTERVAL).await;
+        }
+        // The first entry of a leader precedes the entry that decides about the access control of a new cluster.
+        while self.host().state().is_new() {
+            self.host().sleep(FOUNDING_INTERVAL).await;
         }
         self.host().note_recovered();
         Ok(())

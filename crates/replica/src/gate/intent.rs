@@ -1,6 +1,7 @@
 //! Finds the row of a request. The matches have no wildcard, so a request without a row does not compile.
 
 use super::operations::{Currency, Operation, Permission, RateClass, Row, Slot};
+use pki::{invitation, token};
 use protocol::Request;
 use protocol::proto::admin::{audit_request::Kind as Audit, request::Kind as Admin};
 use protocol::proto::client::{self as wire, access_change_request::Change};
@@ -137,7 +138,16 @@ fn of_admin(request: &Admin) -> Operation {
 fn of_control(request: &Control) -> Operation {
     use cut_over::Kind as CutOver;
     match request {
-        Control::Settings(_) | Control::Show(_) | Control::ShowNotes(_) => Operation::ShowControl,
+        Control::Settings(_) | Control::Show(_) | Control::ShowNotes(_) | Control::ListRecords(_) => {
+            Operation::ShowControl
+        }
+        Control::ChangeRecord(change) => match change.value {
+            _ if ![token::RECORDS, invitation::RECORDS].iter().any(|it| change.name.starts_with(it)) => {
+                Operation::RecordMemberChange
+            }
+            Some(_) => Operation::CreateToken,
+            None => Operation::RevokeToken,
+        },
         Control::RaiseAlarm(_) => Operation::RaiseAlarm,
         Control::DisarmAlarm(_) => Operation::DisarmAlarm,
         Control::Revoke(_) => Operation::RevokeCertificates,

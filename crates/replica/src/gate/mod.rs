@@ -46,8 +46,6 @@ pub trait GateHost: ServiceHost + Runtime {
     fn charge_in_turn(&self, caller: &Caller) -> impl Future<Output = Result<(), Refusal>> + Send;
     /// The accounts of the callers.
     fn ledger(&self) -> &Ledger;
-    /// Returns the reason if the state has a revocation of the caller's certificate.
-    fn revocation(&self, caller: &Caller) -> Option<String>;
     /// The name of the cluster.
     fn cluster(&self) -> &str;
     /// Returns the leader, or else the time for which this process has known none.
@@ -102,7 +100,7 @@ impl<H: GateHost> Gate<H> {
             return gets.for_each(|(get, answer)| self.call(caller, Request::Get(get), answer));
         }
         let count = |(get, answer)| self.count(caller, Intent::Get(&get), &row, answer).map(|answer| (get, answer));
-        self.0.gets(self.requester(caller), gets.filter_map(count));
+        self.0.gets(self.permissions(caller), gets.filter_map(count));
     }
 
     /// The waits are boxed, because their size would add to every request.
@@ -155,9 +153,9 @@ impl<H: GateHost> Gate<H> {
 
     fn dispatch(&self, caller: &Caller, request: Request, may_forward: bool, answer: impl Answer) {
         if may_forward {
-            self.0.call_or_forward(self.requester(caller), request, answer);
+            self.0.call_or_forward(self.permissions(caller), request, answer);
         } else {
-            self.0.call(self.requester(caller), request, answer);
+            self.0.call(self.permissions(caller), request, answer);
         }
     }
 

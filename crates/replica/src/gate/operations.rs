@@ -184,6 +184,9 @@ operations! {
     RaiseAlarm             Root      Current   Counted Nothing       Idempotent Always  "raise_alarm";
     DisarmAlarm            Root      Current   Counted Nothing       Idempotent Always  "disarm_alarm";
     RevokeCertificates     Root      Current   Counted Nothing       Idempotent Always  "revoke_certificates";
+    CreateToken            Root      Current   Counted Nothing       Idempotent Always  "create_token";
+    RevokeToken            Root      Current   Counted Nothing       Idempotent Always  "revoke_token";
+    RecordMemberChange     Root      Current   Counted Nothing       Idempotent Denials "change_members";
     SetSetting             Root      Current   Counted Nothing       Idempotent Always  "set_setting";
     UnsetSetting           Root      Current   Counted Nothing       Idempotent Always  "unset_setting";
     SetPriority            Root      Current   Counted Nothing       Idempotent Always  "set_priority";

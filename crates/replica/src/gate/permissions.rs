@@ -1,7 +1,7 @@
 //! Checks a caller against the permission in a row.
 
 use super::{Api, Caller, Currency, Gate, GateHost, Permission, Principal, Refusal, Row};
-use crate::serving::access::{Permissions, Requester};
+use crate::serving::access::{Permissions, Sender};
 use crate::serving::service::is_replaying;
 use protocol::proto::client::{self as wire, ErrorCode};
 use storage::payload::KeyRange;
@@ -29,13 +29,15 @@ impl<H: GateHost> Gate<H> {
     }
 
     /// Returns the identity for which the service checks permissions.
-    pub(super) fn requester<'a>(&self, caller: &'a Caller) -> Requester<'a> {
-        match &caller.principal {
-            Principal::CommonName(name) if self.is_barred(name) => Requester::Unnamed,
-            Principal::User(name) | Principal::CommonName(name) | Principal::Monitor(name) => Requester::User(name),
-            Principal::Stranger(_) | Principal::Unnamed | Principal::Member(_) => Requester::Unnamed,
-            Principal::Local => Requester::Node,
-        }
+    pub(super) fn permissions(&self, caller: &Caller) -> Permissions {
+        let sender = match &caller.principal {
+            Principal::CommonName(name) if self.is_barred(name) => Sender::Unnamed,
+            Principal::CommonName(name) => Sender::CommonName(name.clone()),
+            Principal::User(name) | Principal::Monitor(name) => Sender::User(name.clone()),
+            Principal::Stranger(_) | Principal::Unnamed | Principal::Member(_) => Sender::Unnamed,
+            Principal::Local => Sender::Node,
+        };
+        Permissions { sender, credential: caller.credential.clone() }
     }
 
     /// Checks a caller against the present state. `keys` are keys that it must be allowed to read.
@@ -44,8 +46,9 @@ impl<H: GateHost> Gate<H> {
         if row.state > Currency::Any && is_replaying(self.host()) {
             return Err(Refusal::Recovering);
         }
-        let state = self.host().state();
-        let requester = self.requester(caller);
+        let reader = self.host().state().reader();
+        let sender = self.permissions(caller);
+        sender.check_credential(&reader.access())?;
         match (row.permission, &caller.principal, keys) {
             (Permission::Anybody | Permission::Connected, ..) => Ok(()),
             // A request that a member forwards does not have the permissions of that member.
@@ -57,17 +60,14 @@ impl<H: GateHost> Gate<H> {
                     view.members.contains_key(id) || (row.permission == Permission::Peer && view.peers.admits(*id));
                 if is_known { Ok(()) } else { Err(self.not_a_member(&format!("node/{id}"))) }
             }
-            _ if caller.api.is_http() && requester == Requester::Unnamed && state.is_guarded() => {
-                Err(Refusal::NoCredential)
-            }
+            _ if caller.api.is_http() && sender.is_unnamed() && reader.is_guarded() => Err(Refusal::NoCredential),
             (Permission::Member | Permission::Peer, ..) => {
                 Err(Refusal::Forbidden("only members may send this request"))
             }
-            (Permission::Root, ..) => Ok(Permissions::of(requester).check(&state.reader(), Access::may_govern)?),
+            (Permission::Root, ..) => Ok(sender.check(&reader, Access::may_govern)?),
             (_, _, Some(keys)) => {
                 let keys = KeyRange { start: &keys.start, end: keys.end.as_deref() };
-                Ok(Permissions::of(requester)
-                    .check(&state.reader(), |access, user| access.may(user, Right::Read, keys))?)
+                Ok(sender.check(&reader, |access, user| access.may(user, Right::Read, keys))?)
             }
             (Permission::Monitor | Permission::Client | Permission::Roles, _, None) => Ok(()),
         }

@@ -2,7 +2,7 @@
 
 use super::slots::Slots;
 use super::{Caller, Currency, Gate, GateHost, Intent, Operation, Permission, RateClass, Refusal, Repeat, Row};
-use crate::serving::access::Requester;
+use crate::serving::access::Permissions;
 use crate::serving::service::{Answer, Interest};
 use crate::serving::watch::{Watch, WatchHost, WatchSink};
 use protocol::proto::client as wire;
@@ -50,8 +50,8 @@ impl<H: GateHost> Ticket<H> {
     }
 
     /// The identity for which the service checks permissions, here and at the leader.
-    pub fn requester(&self) -> Requester<'_> {
-        self.gate.requester(&self.caller)
+    pub fn permissions(&self) -> Permissions {
+        self.gate.permissions(&self.caller)
     }
 
     /// The record of the request.
@@ -81,7 +81,7 @@ impl<H: GateHost> Ticket<H> {
         let intent = Intent::Request(request);
         let row = self.row_of_part(intent);
         // Access control may have been enabled while the request was read. The service checks the roles itself.
-        let needs_name = self.requester() == Requester::Unnamed && self.gate.is_guarded();
+        let needs_name = self.permissions().is_unnamed() && self.gate.is_guarded();
         let is_admitted = intent.operation() == self.operation && row.permission == Permission::Roles;
         if !is_admitted || needs_name || self.gate.needs_leader(self.caller.api, &row) {
             return Ok(Box::pin(self.part(intent)).await?.record);
@@ -150,7 +150,7 @@ impl<H: GateHost + WatchHost> Ticket<H> {
     /// # Errors
     /// Returns any other reason why the watch has ended.
     pub async fn watch(&self, request: wire::WatchRequest, sink: &mut impl WatchSink<H::Event>) -> Result<(), Refusal> {
-        let mut watch = Watch::new(&self.gate.0, self.requester(), self.account().clone(), request)?;
+        let mut watch = Watch::new(&self.gate.0, self.permissions(), self.account().clone(), request)?;
         watch.serve(sink).await.map_or(Ok(()), Err)
     }
 }

@@ -5,7 +5,7 @@ pub mod consistency;
 pub mod promotion;
 
 use crate::cluster::members::Standing;
-use crate::serving::access::Requester;
+use crate::serving::access::Permissions;
 use crate::serving::runtime::Runtime;
 use crate::serving::service::{Service, ServiceHost};
 use bytes::Bytes;
@@ -21,7 +21,7 @@ pub trait Maintainer: Send + Sync {
     /// The node's service.
     fn service(&self) -> &Service<Self::Host>;
     /// Executes a client's request on this node, without forwarding it.
-    fn call_here(&self, requester: Requester<'_>, request: Request) -> impl Future<Output = Response> + Send;
+    fn call_here(&self, sender: Permissions, request: Request) -> impl Future<Output = Response> + Send;
     /// Sends a request to another member. Returns the encoded reply, or the reason why there is none.
     fn request(&self, member: &Member, kind: Kind) -> impl Future<Output = Result<Bytes, String>> + Send;
 

@@ -1,123 +1,117 @@
 //! The sender of a request, and its permissions.
 //!
-//! An API front end learns the name of its client from a certificate, a token or a password. The
-//! front end passes the name to the [service](crate::serving::service), which keeps the name for as long as
-//! the request needs it. A write carries the name into the log, and the state machine checks the
-//! permissions of that name. The permissions for a read are checked here, against the same state
-//! from which the read is served.
-//!
-//! While access control is disabled, names are not kept, which saves a copy for each request. A
-//! request that arrived before access control was enabled, and is executed afterwards, therefore
-//! has no name. Such a request is rejected as unavailable, which tells the client that the request
-//! had no effect. The client then retries.
+//! An API front end learns the name of its client from a certificate, a token or a password, and passes both the
+//! name and that credential to the [service](crate::serving::service). A write carries them into the log, where the
+//! state machine checks them. A read is checked here, against the same state from which it is served. So it makes no
+//! difference whether the node that has accepted a request already knew of a revocation.
 
 use crate::cluster::migration::is_barred;
 use crate::serving::requests::{Refused, error};
-use protocol::proto::client::ErrorCode;
+use protocol::proto::client::{Error, ErrorCode, ErrorReason};
 use std::sync::Arc;
-use storage::payload::EncodedCommand;
-use storage::state::{Access, Denied, Engine, StateReader};
-
-/// The sender of a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Requester<'a> {
-    /// The user with this name.
-    User(&'a str),
-    /// No user is named. The member that forwarded the request does not know yet that access
-    /// control is enabled.
-    Unnamed,
-    /// This node itself, for internal requests.
-    Node,
-}
+use storage::payload::{EncodedCommand, EncodedCredential};
+use storage::state::{Access, Denied, Engine, Revoked, StateReader};
 
 /// The permissions of a request's sender.
-#[derive(Debug, Clone)]
-pub struct Permissions(Sender);
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Permissions {
+    pub(crate) sender: Sender,
+    pub(crate) credential: EncodedCredential,
+}
 
-#[derive(Debug, Clone)]
-enum Sender {
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Sender {
     User(Arc<str>),
-    /// Access control was off when the request arrived, so the name was not kept.
-    Unchecked,
-    /// Access control was off when the request arrived, but the name was kept.
-    Early(Arc<str>),
+    /// A migration may bar this name once access control is enabled.
+    CommonName(Arc<str>),
+    /// A client that needs no name while access control is disabled.
     Unnamed,
     Node,
 }
 
 impl Permissions {
-    /// Returns the permissions of this requester.
+    /// The permissions of this node itself, for internal requests.
     #[must_use]
-    pub fn of(requester: Requester<'_>) -> Permissions {
-        Permissions(match requester {
-            Requester::User(name) => Sender::User(name.into()),
-            Requester::Unnamed => Sender::Unnamed,
-            Requester::Node => Sender::Node,
-        })
+    pub fn of_node() -> Permissions {
+        Permissions { sender: Sender::Node, credential: EncodedCredential::default() }
     }
 
-    /// Returns the permissions of this requester, without its name if access control is disabled.
-    pub(crate) fn with_access_control(requester: Requester<'_>, is_guarded: bool) -> Permissions {
-        match requester {
-            Requester::User(_) | Requester::Unnamed if !is_guarded => Permissions(Sender::Unchecked),
-            Requester::User(_) | Requester::Unnamed | Requester::Node => Permissions::of(requester),
-        }
-    }
-
-    /// Returns the permissions for a watch, which continues if access control is enabled later.
+    /// The permissions with which this node continues the work of a user, such as an invitation.
     #[must_use]
-    pub fn lasting(requester: Requester<'_>, is_guarded: bool) -> Permissions {
-        match requester {
-            Requester::User(name) if !is_guarded => Permissions(Sender::Early(name.into())),
-            Requester::User(_) | Requester::Unnamed | Requester::Node => Permissions::of(requester),
-        }
+    pub fn of_user(name: &str) -> Permissions {
+        Permissions { sender: Sender::User(name.into()), credential: EncodedCredential::default() }
     }
 
-    /// Rejects a write that names no user although access control is enabled. Its command would be
-    /// mistaken for a command of the leader itself.
-    pub(crate) fn check_named(&self) -> Result<(), Refused> {
-        match self.0 {
-            Sender::Unnamed => Err(unnamed()),
-            Sender::User(_) | Sender::Early(_) | Sender::Unchecked | Sender::Node => Ok(()),
-        }
-    }
-
-    /// The user's name.
+    /// The name of the sender.
     #[must_use]
     pub fn user(&self) -> Option<&str> {
-        match &self.0 {
-            Sender::User(name) | Sender::Early(name) => Some(name),
-            Sender::Unchecked | Sender::Unnamed | Sender::Node => None,
+        match &self.sender {
+            Sender::User(name) | Sender::CommonName(name) => Some(name),
+            Sender::Unnamed | Sender::Node => None,
         }
     }
 
-    /// Returns the command as it is stored in the log: with its user, if there is one.
-    pub(crate) fn sign(&self, command: EncodedCommand) -> EncodedCommand {
-        match self.user() {
-            Some(user) => command.as_user(user),
-            None => command,
-        }
+    /// The name that a write may carry to a later state. Only a state with access control can tell whether a common
+    /// name is barred, so a request without that check has to be sent again if access control is enabled meanwhile.
+    #[must_use]
+    pub fn verified_user<E: Engine>(&self, reader: &StateReader<E>) -> Option<&str> {
+        let is_doubtful =
+            matches!(&self.sender, Sender::CommonName(it) if !reader.is_guarded() || is_barred(reader, it));
+        self.user().filter(|_| !is_doubtful)
     }
 
-    /// Checks the sender against the users and roles of a state.
+    /// The credential with which the sender was identified.
+    #[must_use]
+    pub fn credential(&self) -> &EncodedCredential {
+        &self.credential
+    }
+
+    /// Whether the sender is a client without a name.
+    #[must_use]
+    pub fn is_unnamed(&self) -> bool {
+        self.sender == Sender::Unnamed
+    }
+
+    /// Returns the command as it is stored in the log: with its user and its credential.
     ///
     /// # Errors
-    /// When the sender lacks the permission, or is unknown although access control is enabled.
+    /// When the sender has no name although access control is enabled. Its command could be mistaken for a command of
+    /// the leader itself.
+    pub(crate) fn sign<E: Engine>(
+        &self,
+        reader: &StateReader<E>,
+        command: EncodedCommand,
+    ) -> Result<EncodedCommand, Refused> {
+        let user = self.verified_user(reader);
+        if user.is_none() && self.sender != Sender::Node && reader.is_guarded() {
+            return Err(unnamed());
+        }
+        Ok(reader.access().sign(command, user, &self.credential))
+    }
+
+    /// Checks that a state has not revoked the sender's credential.
+    ///
+    /// # Errors
+    /// When it has.
+    pub fn check_credential(&self, access: &Access) -> Result<(), Refused> {
+        access.accepts(self.user(), &self.credential.parts()).map_err(|it| revoked(&it))
+    }
+
+    /// Checks the sender against the revocations, the users and the roles of a state.
+    ///
+    /// # Errors
+    /// When the sender was revoked, lacks the permission, or is unknown although access control is enabled.
     pub fn check<E: Engine>(
         &self,
         reader: &StateReader<E>,
         may: impl FnOnce(&Access, &str) -> Result<(), Denied>,
     ) -> Result<(), Refused> {
-        if !reader.is_guarded() {
+        let access = reader.access();
+        self.check_credential(&access)?;
+        if !access.is_on() || self.sender == Sender::Node {
             return Ok(());
         }
-        match &self.0 {
-            // The client must be identified again, because its certificate may no longer name this user.
-            Sender::Early(name) if is_barred(reader, name) => Err(unnamed()),
-            Sender::User(name) | Sender::Early(name) => may(&reader.access(), name).map_err(|denied| refused(&denied)),
-            Sender::Unchecked | Sender::Unnamed => Err(unnamed()),
-            Sender::Node => Ok(()),
-        }
+        may(&access, self.verified_user(reader).ok_or_else(unnamed)?).map_err(|denied| refused(&denied))
     }
 
     /// Performs a read if the sender has the permission.
@@ -146,9 +140,18 @@ pub fn refused(denied: &Denied) -> Refused {
     error(ErrorCode::Permission, denied.to_string())
 }
 
-/// Returns the error for a request that names no user.
+/// Returns the error for a credential that is no longer accepted.
+pub(crate) fn revoked(revoked: &Revoked) -> Refused {
+    let reason = match revoked {
+        Revoked::Certificate { .. } | Revoked::DeletedUser { .. } => ErrorReason::Revoked,
+        Revoked::Token => ErrorReason::InvalidToken,
+        Revoked::Login => ErrorReason::InvalidLogin,
+    };
+    Box::new(Error::new(ErrorCode::Permission, revoked.to_string()).because(reason))
+}
+
+/// Returns the error for a request that must be identified again.
 pub(crate) fn unnamed() -> Refused {
-    let message =
-        "access control was enabled just after this request arrived, and the request names no user; retry the request";
+    let message = "the rules for access have changed just after this request arrived; retry the request";
     error(ErrorCode::Unavailable, message)
 }

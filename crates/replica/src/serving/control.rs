@@ -1,9 +1,12 @@
 //! Executes the requests about alarms, settings, quotas and the migration from etcd (`crates/protocol/proto/control.proto`).
-//! The gate has checked the sender's permission on a current state.
+//! The gate has checked the sender's permission on a current state, and the state machine checks it again, except for
+//! a change of the settings.
 
-pub use super::access_change::copy_password;
-
-use super::requests::control_reply;
+use super::access::Permissions;
+use super::access_change::copy_password;
+use super::records;
+use super::requests::{Asked, control_reply, outcome_refused};
+use super::runtime::Runtime;
 use super::service::{Service, ServiceHost, write_refused};
 use crate::consensus::driver::{Input, SettingsEdit, SettingsRefusal, WriteOutcome, WriteRefusal, WriteRequest};
 use crate::serving::refusal::Refusal;
@@ -14,9 +17,8 @@ use protocol::proto::control as wire;
 use protocol::proto::control::request::Kind;
 use protocol::settings::{PRIORITY_MAX, QUOTA_SUBJECT_BYTES_MAX, Setting};
 use raft::NodeId;
-use storage::payload::{EncodedCommand, QuotaKind};
-use storage::state::{Engine, Outcome, StateReader};
-use xxhash_rust::xxh3::xxh3_64;
+use storage::payload::{EncodedCommand, QuotaKind, password_id};
+use storage::state::{Engine, OWN_KEYS, Outcome, StateReader};
 
 const _: () = assert!(
     QuotaKind::BYTES.0 == wire::QuotaKind::Bytes as u8
@@ -28,26 +30,68 @@ const _: () = assert!(
 ///
 /// # Errors
 /// When the request is invalid, or was not applied.
-pub async fn execute(service: &Service<impl ServiceHost>, request: &Kind) -> Result<wire::Reply, Refusal> {
-    let host = service.host();
+pub async fn execute(
+    service: &Service<impl ServiceHost + Runtime>,
+    sender: &Permissions,
+    request: &Kind,
+) -> Result<wire::Reply, Refusal> {
+    let host = &**service.host();
+    let reply = |succeeded, index| control_reply(&host.state().reader(), succeeded, index);
     if let Some(edit) = settings_edit(request)? {
-        return change_settings(&**host, edit).await;
+        return change_settings(host, edit).await;
+    } else if let Kind::CopyPassword(password) = request {
+        return copy_password(host, sender, password).await;
+    } else if let Kind::ChangeRecord(change) = request {
+        return Ok(reply(records::change(host, sender, change).await?, 0));
+    } else if let Kind::ListRecords(prefix) = request {
+        return Ok(wire::Reply { records: records::list(host, prefix).await?.into_iter().collect(), ..reply(true, 0) });
     }
+    let reader = host.state().reader();
     let Some(command) = service.limits().control(request)? else {
-        let reader = host.state().reader();
-        let reply = control_reply(&reader, true, 0);
-        return Ok(if matches!(request, Kind::ShowNotes(_)) { with_notes(reply, &reader) } else { reply });
+        return Ok(if matches!(request, Kind::ShowNotes(_)) {
+            with_notes(reply(true, 0), &reader)
+        } else {
+            reply(true, 0)
+        });
     };
-    match write(&**host, command).await {
-        Ok(WriteOutcome { index, outcome, .. }) => {
-            let succeeded = matches!(
-                outcome,
-                Outcome::AlarmSet | Outcome::CertificatesRevoked | Outcome::Migrated | Outcome::HistoryMaintained
-            );
-            Ok(control_reply(&host.state().reader(), succeeded, index.0))
-        }
-        Err(refusal) => Err(refused(&**host, &refusal)),
+    // Whoever can write such a key in etcd could otherwise create a token for any user.
+    if reader.access().reserves_own_keys() && copied_pairs(request).iter().any(|pair| OWN_KEYS.contains(&pair.key)) {
+        let cause =
+            "keys under .raftkv/ can be migrated only in format 9; upgrade all members, or delete the keys in etcd";
+        return Err(Refusal::new(ErrorCode::Invalid, cause));
     }
+    // A member's own request has no user.
+    let command = if sender.user().is_some() { sender.sign(&reader, command)? } else { command };
+    let WriteOutcome { index, outcome, .. } = submit(host, command).await?;
+    let succeeded = matches!(
+        outcome,
+        Outcome::AlarmSet | Outcome::CertificatesRevoked | Outcome::Migrated | Outcome::HistoryMaintained
+    );
+    Ok(reply(succeeded, index.0))
+}
+
+fn copied_pairs(request: &Kind) -> &[wire::Pair] {
+    use wire::step::Kind::{Copy, CopyChanges, Finish, Replay, ReplayInCopy, StartCopy, UpdateLeases};
+    let Kind::Step(wire::Step { kind: Some(step), .. }) = request else { return &[] };
+    match step {
+        Copy(copy) => &copy.pairs,
+        Replay(replay) | ReplayInCopy(replay) | CopyChanges(replay) => &replay.changes,
+        StartCopy(_) | UpdateLeases(_) | Finish(_) => &[],
+    }
+}
+
+/// Proposes a command without a session, and fails if the state machine does not accept its sender or is restricted.
+pub(super) async fn submit(host: &impl ServiceHost, command: EncodedCommand) -> Result<WriteOutcome, Refusal> {
+    let applied = write(host, command).await.map_err(|refusal| refused(host, &refusal))?;
+    let is_refused = matches!(
+        applied.outcome,
+        Outcome::Revoked(_)
+            | Outcome::Denied(_)
+            | Outcome::UserMissing
+            | Outcome::Restricted(_)
+            | Outcome::LeasesFull { .. }
+    );
+    if is_refused { Err(outcome_refused(&applied.outcome, Asked::Access).into()) } else { Ok(applied) }
 }
 
 /// Returns the change that a request asks for, if the request is about the settings.
@@ -100,7 +144,7 @@ async fn change_settings(host: &impl ServiceHost, edit: SettingsEdit) -> Result<
     }
 }
 
-/// Proposes a command that has neither a session nor a user.
+/// Proposes a command that has no session.
 pub(super) async fn write(host: &impl ServiceHost, command: EncodedCommand) -> Result<WriteOutcome, WriteRefusal> {
     let (sender, result) = oneshot::channel();
     // The client may have disconnected.
@@ -124,9 +168,8 @@ fn with_notes(mut reply: wire::Reply, reader: &StateReader<impl Engine>) -> wire
     for (name, value) in reader.restrictions().notes.iter() {
         reply.notes.insert(String::from_utf8_lossy(name).into_owned(), value.clone());
     }
-    // Each stored hash has a random salt, which the ID does not reveal.
     for (name, user) in reader.access().users() {
-        reply.password_ids.extend(user.password.as_ref().map(|hash| (name.to_owned(), xxh3_64(hash.as_bytes()))));
+        reply.password_ids.extend(user.password.as_ref().map(|hash| (name.to_owned(), password_id(hash).get())));
     }
     reply
 }

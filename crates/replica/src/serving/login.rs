@@ -11,7 +11,9 @@
 //! every token expire.
 
 use aws_lc_rs::hmac;
+use std::num::NonZeroU64;
 use std::time::Duration;
+use storage::payload::password_id;
 use storage::state::Access;
 
 /// How long a token is valid.
@@ -27,14 +29,26 @@ pub fn token(access: &Access, user: &str, now_ms: u64) -> Option<String> {
     Some(format!("{signed}.{}", hex::encode(signature.as_ref())))
 }
 
-/// Returns the user of a valid token.
+/// A login whose token is valid.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Login {
+    /// The user.
+    pub user: String,
+    /// Identifies the password, so that a later state can tell whether it has changed.
+    pub password: NonZeroU64,
+    /// A time at which the token is valid.
+    pub valid_at_ms: u64,
+}
+
+/// Checks a token at this wall clock time.
 #[must_use]
-pub fn user_of(access: &Access, token: &str, now_ms: u64) -> Option<String> {
+pub fn verify(access: &Access, token: &str, now_ms: u64) -> Option<Login> {
     let (signed, signature) = token.rsplit_once('.')?;
     let (user, ends_at_ms) = signed.split_once('.')?;
     let user = String::from_utf8(hex::decode(user).ok()?).ok()?;
     hmac::verify(&key(access, &user)?, signed.as_bytes(), &hex::decode(signature).ok()?).ok()?;
-    (ends_at_ms.parse::<u64>().ok()? > now_ms).then_some(user)
+    let password = password_id(access.user(&user)?.password.as_ref()?);
+    (ends_at_ms.parse::<u64>().ok()? > now_ms).then_some(Login { user, password, valid_at_ms: now_ms })
 }
 
 fn key(access: &Access, user: &str) -> Option<hmac::Key> {
@@ -48,6 +62,10 @@ mod tests {
     use raft::{Entry, EntryKind, LogIndex, Membership, Term};
     use storage::payload::{AccessChange, AccessRow, BatchEncoder, Command, User};
     use storage::state::{Bootstrap, MemoryEngine, StateMachine};
+
+    fn user_of(access: &Access, token: &str, now_ms: u64) -> Option<String> {
+        verify(access, token, now_ms).map(|login| login.user)
+    }
 
     /// Users with these hashes of passwords.
     fn access(users: &[(&str, Option<&str>)]) -> std::sync::Arc<Access> {

@@ -5,6 +5,7 @@ mod access_change;
 pub mod control;
 pub mod history;
 pub mod login;
+pub mod records;
 pub mod refusal;
 pub mod requests;
 pub mod runtime;

@@ -86,10 +86,12 @@ impl Refusal {
             ErrorReason::DuplicateKey => Refusal::Transaction(TransactionError::WritesTwice),
             ErrorReason::TooDeep => Refusal::Transaction(TransactionError::TooDeep),
             ErrorReason::QuotaExceeded => Refusal::Quota(Box::new(error.because(ErrorReason::QuotaExceeded))),
-            // A revocation concerns the member that has forwarded the request, not its client.
-            ErrorReason::Unspecified | ErrorReason::Abandoned | ErrorReason::Unconfirmed | ErrorReason::Revoked => {
-                Refusal::Coded(Box::new(error))
-            }
+            ErrorReason::Unspecified
+            | ErrorReason::Abandoned
+            | ErrorReason::Unconfirmed
+            | ErrorReason::Revoked
+            | ErrorReason::InvalidToken
+            | ErrorReason::InvalidLogin => Box::new(error).into(),
         })
     }
 
@@ -142,6 +144,8 @@ impl Refusal {
             Self::Transaction(TransactionError::WritesTwice) => ErrorReason::DuplicateKey,
             Self::Transaction(TransactionError::TooDeep) => ErrorReason::TooDeep,
             Self::Revoked(_) => ErrorReason::Revoked,
+            Self::Unauthenticated(_) => ErrorReason::InvalidToken,
+            Self::InvalidLogin => ErrorReason::InvalidLogin,
             _ => ErrorReason::Unspecified,
         };
         Box::new(wire::Error::new(self.code(), self.to_string()).because(reason))
@@ -149,8 +153,14 @@ impl Refusal {
 }
 
 impl From<Refused> for Refusal {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "only the state reports these reasons without a variant")]
     fn from(error: Refused) -> Refusal {
-        Refusal::Coded(error)
+        match error.reason() {
+            ErrorReason::Revoked => Refusal::Revoked(error.message),
+            ErrorReason::InvalidToken => Refusal::Unauthenticated(error.message),
+            ErrorReason::InvalidLogin => Refusal::InvalidLogin,
+            _ => Refusal::Coded(error),
+        }
     }
 }
 
@@ -163,8 +173,8 @@ impl From<Refusal> for Response {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use pki::revocation::ASK_FOR_CERTIFICATE;
     use protocol::proto::control::QuotaKind;
+    use storage::state::Revoked;
 
     fn errors() -> [(wire::Error, ErrorReason); 8] {
         let wire = |refusal: Refusal| *refusal.into_wire();
@@ -173,7 +183,10 @@ mod tests {
             (wire(Refusal::Stopping), ErrorReason::Stopping),
             (wire(Refusal::Transaction(TransactionError::WritesTwice)), ErrorReason::DuplicateKey),
             (wire(Refusal::Transaction(TransactionError::TooDeep)), ErrorReason::TooDeep),
-            (wire(Refusal::Revoked(format!("it was revoked; {ASK_FOR_CERTIFICATE}"))), ErrorReason::Revoked),
+            (
+                wire(Refusal::Revoked(Revoked::Certificate { id: 1, user: "ann".into() }.to_string())),
+                ErrorReason::Revoked,
+            ),
             (*QuotaKind::Keys.exceeded(b"a/", 2), ErrorReason::QuotaExceeded),
             (*QuotaKind::Rate.exceeded(b"ann", 2), ErrorReason::QuotaExceeded),
             (wire::Error::unconfirmed("it is late"), ErrorReason::Unconfirmed),

@@ -17,7 +17,7 @@ use protocol::sharing::Reservation;
 use crate::cluster::members::{Members, Standing};
 use crate::consensus::driver::{Input, ReadRefusal, ReadWaiter, WriteOutcome, WriteRefusal, WriteRequest};
 use crate::consensus::shared_state::SharedState;
-use crate::serving::access::{Permissions, Requester};
+use crate::serving::access::Permissions;
 use crate::serving::requests::capacity::{Capacity, has_ttl, puts_with_ttl};
 use crate::serving::requests::{
     self, Query, ReadLevel, Refused, RequestLimits, Write, change_input, check_asked, check_state, first_answer,
@@ -164,26 +164,20 @@ impl<H: ServiceHost> Service<H> {
         self.limits.in_effect(self.host.state())
     }
 
-    /// The permissions of this requester, for as long as its request lasts.
-    #[must_use]
-    pub fn permissions(&self, requester: Requester<'_>) -> Permissions {
-        Permissions::with_access_control(requester, self.host.state().is_guarded())
-    }
-
     /// Handles one request. The response goes to `answer`, at once or later, from any thread.
-    pub fn call(&self, requester: Requester<'_>, request: Request, answer: impl Answer) {
-        self.dispatch(requester, request, answer, Input::Write);
+    pub fn call(&self, sender: Permissions, request: Request, answer: impl Answer) {
+        self.dispatch(sender, request, answer, Input::Write);
     }
 
     /// Like [`call`](Service::call), but a follower forwards a write to the leader if it can, and responds
     /// once it has applied that write itself.
-    pub fn call_or_forward(&self, requester: Requester<'_>, request: Request, answer: impl Answer) {
-        self.dispatch(requester, request, answer, Input::ForwardableWrite);
+    pub fn call_or_forward(&self, sender: Permissions, request: Request, answer: impl Answer) {
+        self.dispatch(sender, request, answer, Input::ForwardableWrite);
     }
 
     /// `input` makes the input for a command on keys, leases or sessions.
-    fn dispatch(&self, requester: Requester<'_>, request: Request, answer: impl Answer, input: WriteInput) {
-        let (limits, sender) = (self.limits(), self.permissions(requester));
+    fn dispatch(&self, sender: Permissions, request: Request, answer: impl Answer, input: WriteInput) {
+        let limits = self.limits();
         match request {
             Request::Put(request) => {
                 self.write_within_capacity(has_ttl(&request), sender, limits.put(&request), answer, input)
@@ -216,7 +210,7 @@ impl<H: ServiceHost> Service<H> {
             // The state machine treats a compaction without a user as the leader's own, and checks no
             // permission. A follower may not know yet that access control is enabled.
             Request::Compact(request) => self.write(sender, limits.compact(request), answer, Input::Write),
-            Request::Get(request) => self.gets(requester, std::iter::once((request, answer))),
+            Request::Get(request) => self.gets(sender, std::iter::once((request, answer))),
             Request::MemberChange(request) => self.if_admin(sender, answer, move |host, answer| {
                 change_input(request, host.members().clone(), answer).into_iter().for_each(|input| host.submit(input));
             }),
@@ -228,12 +222,11 @@ impl<H: ServiceHost> Service<H> {
             }
             // Status needs no permission, because every client uses it to find the leader.
             Request::Status(request) => self.host.answer_status(request, answer),
-            // These requests may need the user's name even while access control is disabled.
             Request::AccessShow(request) => {
-                self.run_query(Permissions::of(requester), Query::AccessShow(request), answer);
+                self.run_query(sender, Query::AccessShow(request), answer);
             }
             Request::AccessChange(request) => {
-                access_change::begin(&self.host, limits, Permissions::of(requester), request, answer);
+                access_change::begin(&self.host, limits, sender, request, answer);
             }
         }
     }
@@ -301,11 +294,11 @@ impl<H: ServiceHost> Service<H> {
     }
 
     fn write(&self, sender: Permissions, write: Result<Write, Refused>, answer: impl Answer, input: WriteInput) {
-        let Write { command, asked } = match sender.check_named().and(write) {
-            Ok(write) => write,
+        let sign = |Write { command, asked }| Ok((sender.sign(&self.host.state().reader(), command)?, asked));
+        let (command, asked) = match write.and_then(sign) {
+            Ok(signed) => signed,
             Err(error) => return answer.refuse(error),
         };
-        let command = sender.sign(command);
         let (call, host) = (command.session(), self.host.clone());
         let source = answer.source();
         let waiter = Box::new(move |result: Result<WriteOutcome, WriteRefusal>| {
@@ -336,7 +329,7 @@ impl<H: ServiceHost> Service<H> {
 
     /// Like [`call`](Service::call) for each get. Consecutive gets with the same read level share a
     /// waiter.
-    pub fn gets(&self, requester: Requester<'_>, gets: impl Iterator<Item = (wire::GetRequest, impl Answer)>) {
+    pub fn gets(&self, sender: Permissions, gets: impl Iterator<Item = (wire::GetRequest, impl Answer)>) {
         let (least, most) = gets.size_hint();
         let mut together = Vec::with_capacity(most.unwrap_or(least));
         let mut their_level = ReadLevel::Linearizable;
@@ -349,7 +342,7 @@ impl<H: ServiceHost> Service<H> {
             match level {
                 Ok(level) if level == their_level || together.is_empty() => their_level = level,
                 Ok(level) => {
-                    self.get(requester, std::mem::replace(&mut their_level, level), std::mem::take(&mut together))
+                    self.get(sender.clone(), std::mem::replace(&mut their_level, level), std::mem::take(&mut together))
                 }
                 Err(error) => {
                     answer.refuse(error);
@@ -359,12 +352,11 @@ impl<H: ServiceHost> Service<H> {
             together.push((request, answer));
         }
         if !together.is_empty() {
-            self.get(requester, their_level, together);
+            self.get(sender, their_level, together);
         }
     }
 
-    fn get(&self, requester: Requester<'_>, level: ReadLevel, gets: Vec<(wire::GetRequest, impl Answer)>) {
-        let sender = self.permissions(requester);
+    fn get(&self, sender: Permissions, level: ReadLevel, gets: Vec<(wire::GetRequest, impl Answer)>) {
         self.read(level, move |host, allowed| {
             let reader = host.state().reader();
             for (request, answer) in gets {
@@ -403,7 +395,7 @@ impl<H: ServiceHost> Service<H> {
     }
 
     /// Checks a user's password against a state that includes all acknowledged writes. Calls `then`
-    /// with a token, which [`user_of`](Service::user_of) accepts on every member. `now_ms` is the
+    /// with a token, which [`login::verify`] accepts on every member. `now_ms` is the
     /// wall clock time.
     pub fn log_in(
         &self,
@@ -425,12 +417,6 @@ impl<H: ServiceHost> Service<H> {
                 }));
             });
         });
-    }
-
-    /// Returns the user of this token, if the token was valid at this wall clock time.
-    #[must_use]
-    pub fn user_of(&self, token: &str, at_ms: u64) -> Option<String> {
-        login::user_of(&self.host.state().reader().access(), token, at_ms)
     }
 
     /// Calls `then` once the state is as fresh as requested, or with a refusal.
@@ -475,10 +461,10 @@ fn read_stale(host: &impl ServiceHost, age_max: Option<Duration>, waiter: ReadWa
     host.serve(waiter);
 }
 
-/// Whether the node still waits for a leader to bring its state back to where it was. A known age
-/// proves that it has applied everything that was committed at its start.
+/// Whether the node still waits for a leader to bring its state back to where it was, or to decide about the access
+/// control of a new cluster. A known age proves that it has applied everything that was committed at its start.
 pub(crate) fn is_replaying(host: &impl ServiceHost) -> bool {
-    host.has_gone_back() && host.age().is_none()
+    (host.has_gone_back() && host.age().is_none()) || host.state().is_new()
 }
 
 /// Returns the error for the client whose read was refused. A removed node knows no leader, so the

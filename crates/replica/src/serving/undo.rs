@@ -1,6 +1,6 @@
 //! Prepares a rollback: holds its revision, and tells what its sender can write (`docs/decisions/0043-holds.md`).
 
-use super::access::{Permissions, Requester};
+use super::access::Permissions;
 use super::control::{refused, write};
 use super::refusal::Refusal;
 use super::requests::restricted;
@@ -22,12 +22,11 @@ const TTL_MAX_MS: u64 = 3_600_000;
 /// Fails if the sender may not read the range, or if the revision is compacted.
 pub async fn hold(
     service: &Service<impl ServiceHost>,
-    requester: Requester<'_>,
+    sender: Permissions,
     request: HoldRequest,
 ) -> Result<(), Refusal> {
     let host = &**service.host();
     let HoldRequest { range, revision, id, ttl_ms, is_firm } = request;
-    let sender = Permissions::of(requester);
     // A user who can only read must not be able to keep others from writing.
     let is_firm = may_write(service, &sender, &range.unwrap_or_default())? && is_firm;
     if ttl_ms > TTL_MAX_MS {
@@ -50,11 +49,10 @@ pub async fn hold(
 /// Fails if the sender may not read the range or write one of the keys, or if the cluster refuses all writes.
 pub async fn check_writes(
     service: &Service<impl ServiceHost>,
-    requester: Requester<'_>,
+    sender: Permissions,
     request: WriteCheck,
     quotas: Vec<Quota>,
 ) -> Result<WriteCapacity, Refusal> {
-    let sender = Permissions::of(requester);
     let range = request.range.unwrap_or_default();
     let may_write_range = may_write(service, &sender, &range)?;
     let reader = service.host().state().reader();

@@ -2,15 +2,15 @@
 
 use super::node::{Leader, Node};
 use super::{caller, code, put, user};
-use pki::token::{TokenRow, key_of};
+use pki::token::{TokenRow, record_of};
 use protocol::proto::client::{self as wire, ErrorCode};
 use raft::NodeId;
 use raftkv_replica::gate::{Api, Caller, Operation, Principal};
-use raftkv_replica::serving::access::Requester;
+use raftkv_replica::serving::access::Permissions;
 use raftkv_replica::serving::refusal::Refusal;
 use std::future::ready;
 use std::time::Duration;
-use storage::payload::{Command, Put};
+use storage::payload::{Command, RecordChange};
 
 const MINUTE_MS: u64 = 60_000;
 
@@ -18,12 +18,12 @@ const MINUTE_MS: u64 = 60_000;
 fn a_forwarded_request_keeps_its_caller() {
     let node = Node::new();
     for api in [Api::Native, Api::Maintenance] {
-        let forwarded = |name: &str| node.gate.on_behalf_of(member(3, api), Some(name.to_owned()));
+        let forwarded = |name: &str| node.gate.on_behalf_of(member(3, api), Some(name), &[]).unwrap();
         assert_eq!(code(node.enter(forwarded("guest"), Operation::RaiseAlarm)), Some(ErrorCode::Permission));
         assert_eq!(code(node.call(&forwarded("guest"), put())), Some(ErrorCode::Permission));
         assert_eq!(
-            node.enter(forwarded("admin"), Operation::RaiseAlarm).unwrap().requester(),
-            Requester::User("admin")
+            node.enter(forwarded("admin"), Operation::RaiseAlarm).unwrap().permissions(),
+            Permissions::of_user("admin")
         );
         assert_eq!(code(node.call(&forwarded("admin"), put())), None);
         assert_eq!(code(node.enter(forwarded(""), Operation::RaiseAlarm)), Some(ErrorCode::Unavailable));
@@ -31,10 +31,20 @@ fn a_forwarded_request_keeps_its_caller() {
 }
 
 #[test]
+fn a_forwarded_request_keeps_its_credential() {
+    let node = Node::new();
+    let credential = node.commit_revocation(Api::Grpc).credential;
+    let forwarded = |credential: &[u8]| node.gate.on_behalf_of(member(3, Api::Native), Some("admin"), credential);
+    let caller = forwarded(credential.bytes()).unwrap();
+    assert!(matches!(node.enter(caller, Operation::RaiseAlarm), Err(Refusal::Revoked(_))));
+    assert_eq!(code(forwarded(&credential.bytes()[..3])), Some(ErrorCode::Invalid));
+}
+
+#[test]
 fn only_a_member_can_speak_for_somebody_else() {
     let node = Node::new();
     for sender in [user("guest", Api::Maintenance), member(9, Api::Maintenance)] {
-        let claimed = node.gate.on_behalf_of(sender.clone(), Some("admin".to_owned()));
+        let claimed = node.gate.on_behalf_of(sender.clone(), Some("admin"), &[]).unwrap();
         assert_eq!(code(node.enter(claimed, Operation::RaiseAlarm)), Some(ErrorCode::Permission), "{sender:?}");
     }
 }
@@ -42,7 +52,7 @@ fn only_a_member_can_speak_for_somebody_else() {
 #[test]
 fn a_member_has_root_rights_only_for_its_own_maintenance() {
     let node = Node::new();
-    let without_user = |api| node.gate.on_behalf_of(member(3, api), None);
+    let without_user = |api| node.gate.on_behalf_of(member(3, api), None, &[]).unwrap();
     assert_eq!(code(node.enter(without_user(Api::Maintenance), Operation::RaiseAlarm)), None);
     for api in [Api::Native, Api::Forwarded] {
         // The member may not have known of access control yet, so its client is told to retry.
@@ -70,7 +80,7 @@ fn the_metrics_token_reads_only_monitoring() {
     let node = Node::new();
     // The name of this token must not give it the roles of the user with that name.
     let token = commit_token(&node, "admin", TokenRow::for_metrics);
-    let monitor = caller(node.run(node.gate.bearer(&token, Metrics)).unwrap(), Api::Http);
+    let monitor = caller(node.run(node.gate.bearer(&token, Metrics)).unwrap().0, Api::Http);
     for operation in Operation::ALL {
         let is_monitoring = [Status, Report, Metrics, Events].contains(operation);
         let is_public = [Probe, HealthCheck, Enrol, LogIn, DeniedStream].contains(operation);
@@ -88,7 +98,7 @@ fn a_fresh_token_works_at_a_member_that_is_behind() {
     node.script().leader = Leader::Unknown;
     assert!(bearer(&token).unwrap_err().is_transient(), "the token may exist");
     node.script().leader = Leader::Confirms;
-    assert!(matches!(bearer(&token), Ok(Principal::User(name)) if &*name == "guest"));
+    assert!(matches!(bearer(&token), Ok((Principal::User(name), _)) if &*name == "guest"));
     let foreign = commit_token(&Node::new(), "guest", |row| row);
     assert!(matches!(bearer(&foreign), Err(Refusal::Unauthenticated(_))));
 }
@@ -147,7 +157,9 @@ fn member(id: u64, api: Api) -> Caller {
 /// Creates a token at another member.
 fn commit_token(node: &Node, name: &str, restrict: fn(TokenRow) -> TokenRow) -> String {
     let (id, token, row) = TokenRow::create(name.to_owned(), Duration::from_secs(60));
-    node.commit(&Command::Put(Put::new(&key_of(&id), &serde_json::to_vec(&restrict(row)).unwrap())));
+    let row = serde_json::to_vec(&restrict(row)).unwrap();
+    let change = RecordChange { name: &record_of(&id), value: Some(&row), expected: None, ttl_ms: None };
+    node.commit(&Command::ChangeRecord(change));
     token
 }
 
@@ -155,4 +167,5 @@ fn commit_token(node: &Node, name: &str, restrict: fn(TokenRow) -> TokenRow) -> 
 fn login(node: &Node, token: &str, minutes: [Option<u64>; 3]) -> Result<Option<(String, u64)>, Refusal> {
     let clock_ms = |id: u64| minutes[id as usize - 1].map(|minutes| minutes * MINUTE_MS);
     node.run(node.gate.login(token, Operation::Get, clock_ms(1).unwrap(), |member| ready(clock_ms(member.id))))
+        .map(|login| login.map(|login| (login.user, login.valid_at_ms)))
 }

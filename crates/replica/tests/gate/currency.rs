@@ -101,9 +101,8 @@ fn a_role_that_was_revoked_at_another_member_is_seen() {
 fn a_certificate_that_was_revoked_at_another_member_is_seen() {
     for (operation, api) in through_all_apis(&[&CURRENT, &RECENT]) {
         let node = Node::new();
-        node.script().is_revocation_committed = true;
-        let refusal = node.enter(user("admin", api), operation).err();
-        assert_eq!(refusal, Some(Refusal::Revoked("revoked".to_owned())), "{operation:?} {api:?}");
+        let refusal = node.enter(node.commit_revocation(api), operation).err();
+        assert!(matches!(refusal, Some(Refusal::Revoked(_))), "{operation:?} {api:?}: {refusal:?}");
     }
 }
 
@@ -147,8 +146,8 @@ fn a_node_that_is_far_behind_refuses_in_time() {
 fn a_follower_forwards_no_change_for_a_credential_that_it_may_not_know_to_be_revoked() {
     for (operation, has_just_started) in [(GrantRole, false), (ChangeMembers, false), (Put, true)] {
         let node = Node::new();
-        node.script().is_revocation_committed = true;
+        let revoked = node.commit_revocation(Api::Grpc);
         node.script().has_just_started = has_just_started;
-        assert_eq!(code(node.enter(user("admin", Api::Grpc), operation)), Some(ErrorCode::Permission), "{operation:?}");
+        assert_eq!(code(node.enter(revoked, operation)), Some(ErrorCode::Permission), "{operation:?}");
     }
 }

@@ -13,7 +13,7 @@ use raftkv_replica::serving::refusal::Refusal;
 const APIS: [Api; 6] = [Api::Native, Api::Maintenance, Api::Forwarded, Api::Http, Api::Grpc, Api::EtcdJson];
 
 fn caller(principal: Principal, api: Api) -> Caller {
-    Caller { principal, source: None, api }
+    Caller::new(principal, api)
 }
 
 fn user(name: &str, api: Api) -> Caller {

@@ -12,7 +12,7 @@ use raftkv_replica::cluster::directory::{DirectoryMember, MemberDirectory};
 use raftkv_replica::cluster::members::Members;
 use raftkv_replica::consensus::driver::{Input, ReadRefusal, ReadWaiter, WriteOutcome};
 use raftkv_replica::consensus::shared_state::SharedState;
-use raftkv_replica::gate::{Caller, Gate, GateHost, Intent, Operation, Record, Row, Ticket};
+use raftkv_replica::gate::{Api, Caller, Gate, GateHost, Intent, Operation, Record, Row, Ticket};
 use raftkv_replica::serving::access::Permissions;
 use raftkv_replica::serving::login;
 use raftkv_replica::serving::refusal::Refusal;
@@ -24,7 +24,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
-use storage::payload::{AccessChange, AccessRow, BatchEncoder, Command, EncodedCommand, User};
+use storage::format::{STATE_FORMAT, STATE_FORMAT_OLDEST};
+use storage::payload::{
+    AccessChange, AccessRow, BatchEncoder, Certificate, Command, Credential, EncodedCommand, EncodedCredential, User,
+};
 use storage::state::{Bootstrap, MemoryEngine, Outcome, ReadError, StateMachine};
 
 const LEADER: NodeId = NodeId(2);
@@ -62,11 +65,8 @@ pub(super) struct Script {
     pub(super) rate_exceeded_until: Duration,
     /// The node has started after a graceful shutdown, and has not heard from a leader yet.
     pub(super) has_just_started: bool,
-    /// The cluster has revoked all certificates. The node learns that when it catches up.
-    pub(super) is_revocation_committed: bool,
     pub(super) charges: usize,
     pub(super) records: usize,
-    is_revocation_applied: bool,
     has_gone_back: bool,
     access_revision: u64,
     unapplied: Vec<EncodedCommand>,
@@ -101,6 +101,9 @@ impl Node {
         let ledger = Ledger::new(Plan::of(1 << 30), ());
         let host =
             Arc::new(Host { state: SharedState::of(&machine), machine: Mutex::new(machine), members, script, ledger });
+        for to in STATE_FORMAT_OLDEST + 1..=STATE_FORMAT {
+            host.apply(&EncodedCommand::of(&Command::RaiseFormat { to }, None));
+        }
         let node = Node { gate: Gate::new(Arc::new(Service::new(LIMITS, Capacity::UNLIMITED, host.clone()))), host };
         node.commit_user("admin", &["root"]);
         node.commit_user("guest", &[]);
@@ -113,7 +116,9 @@ impl Node {
 
     /// Commits a command of `admin` in the cluster. This node applies it only when it catches up.
     pub(super) fn commit(&self, command: &Command<'_>) {
-        self.script().unapplied.push(EncodedCommand::of(command, None).as_user("admin"));
+        self.script()
+            .unapplied
+            .push(EncodedCommand::of(command, None).sent_by(Some("admin"), &EncodedCredential::default()));
     }
 
     /// Like [`commit`](Node::commit), for a user with exactly these roles.
@@ -123,6 +128,13 @@ impl Node {
         let seen = self.script().access_revision;
         self.script().access_revision += 1;
         self.commit(&Command::ChangeAccess(AccessChange { seen, is_on: true, rows }));
+    }
+
+    /// Like [`commit`](Node::commit), for the revocation of a certificate. Returns its holder, who is `admin`.
+    pub(super) fn commit_revocation(&self, api: Api) -> Caller {
+        self.commit(&Command::RevokeCertificates { subject: b"user/admin", time: 1 });
+        let certificate = Some(Certificate { id: 1, issued: 1, is_own: true, user: "admin" });
+        Caller { credential: Credential { certificate, ..Credential::default() }.encode(), ..super::user("admin", api) }
     }
 
     pub(super) fn catch_up(&self) {
@@ -188,10 +200,15 @@ pub(super) struct Host {
 impl Host {
     fn catch_up(&self) {
         let mut script = self.script.lock();
-        script.is_revocation_applied = script.is_revocation_committed;
         for command in take(&mut script.unapplied) {
             let outcome = self.apply(&command).outcome;
-            assert!(matches!(outcome, Outcome::AccessChanged { .. } | Outcome::Put { .. }), "{outcome:?}");
+            assert!(
+                matches!(
+                    outcome,
+                    Outcome::AccessChanged { .. } | Outcome::RecordChanged | Outcome::CertificatesRevoked
+                ),
+                "{outcome:?}"
+            );
         }
     }
 
@@ -232,10 +249,6 @@ impl GateHost for Host {
 
     fn ledger(&self) -> &Ledger {
         &self.ledger
-    }
-
-    fn revocation(&self, _caller: &Caller) -> Option<String> {
-        self.script.lock().is_revocation_applied.then(|| "revoked".to_owned())
     }
 
     fn cluster(&self) -> &str {

@@ -67,6 +67,9 @@ spec:
             {{- if .identitySecret }}
             - --identity=/identity/identity
             {{- end }}
+            {{- if .allowUnknown }}
+            - --allow-unknown
+            {{- end }}
             {{- if .markCompacted }}
             - --mark-compacted
             {{- end }}

@@ -7,7 +7,7 @@ use crate::failure::Failure;
 use crate::output::print_stderr;
 use crate::output::{Output, table, write_table};
 use clap::Subcommand;
-use client::{AccessChange, AccessError, AccessStatus};
+use client::{AccessChange, AccessError, AccessStatus, Client};
 use serde_json::json;
 use std::io::{self, Write};
 
@@ -21,7 +21,8 @@ pub(crate) enum AuthCommand {
     /// Enable access control
     ///
     /// Clients can then do only what the roles of their users allow. You must have the role `root`,
-    /// so that you can disable access control again.
+    /// so that you can disable access control again. The command lists the credentials that any client could have
+    /// issued until now. A new cluster has access control already, unless it admits clients without credentials.
     ///
     /// Exits with code 8 if you do not have that role.
     #[command(after_help = "Examples:
@@ -40,9 +41,11 @@ pub(crate) async fn run(command: AuthCommand, globals: &Globals) -> Result<(), F
     match command {
         AuthCommand::Status => status(globals).await,
         AuthCommand::Enable { become_root } => {
-            change(AccessChange::Enable { become_root }, globals).await?;
+            let client = connect::client(globals)?;
+            let was_enabled = client.access_status().await?.enabled;
+            change_with(&client, AccessChange::Enable { become_root }, globals).await?;
             print_stderr("access control is on");
-            Ok(())
+            if was_enabled { Ok(()) } else { super::review::print_credentials(&client).await }
         }
         AuthCommand::Disable => {
             change(AccessChange::Disable, globals).await?;
@@ -54,10 +57,21 @@ pub(crate) async fn run(command: AuthCommand, globals: &Globals) -> Result<(), F
 
 /// Applies a change to the users, the roles or the access control setting.
 pub(crate) async fn change(change: AccessChange, globals: &Globals) -> Result<u64, Failure> {
-    let client = connect::client(globals)?;
+    change_with(&connect::client(globals)?, change, globals).await
+}
+
+async fn change_with(client: &Client, change: AccessChange, globals: &Globals) -> Result<u64, Failure> {
     let is_enable = matches!(change, AccessChange::Enable { .. });
+    let grants = matches!(&change, AccessChange::AddUser { roles, .. } if !roles.is_empty())
+        || matches!(change, AccessChange::GrantRole { .. } | AccessChange::GrantPermission { .. });
     let changed = client.change_access(change).await;
-    connect::close_session(&client, globals).await;
+    if grants && changed.is_ok() && client.access_status().await.is_ok_and(|status| !status.enabled) {
+        print_stderr(
+            "warning: roles have no effect yet, because access control is off and every client may do everything; to \
+             change that: raftkv-cli auth enable --become-root",
+        );
+    }
+    connect::close_session(client, globals).await;
     changed.map_err(|error| {
         let is_without_root = is_enable && matches!(error, AccessError::NoRoot { .. });
         let failure = Failure::from(error);

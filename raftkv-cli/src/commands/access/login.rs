@@ -7,6 +7,7 @@ use crate::connection::{connect, settings};
 use crate::failure::Failure;
 use crate::output::print_stderr;
 use crate::process::input;
+use crate::quoting::quoted;
 use clap::Args;
 use client::admin::invitation::Invitation;
 use pki::PrivateKey;
@@ -42,7 +43,7 @@ pub(crate) async fn run(arguments: LoginArguments, globals: &Globals) -> Result<
         return Err(Failure::usage("this token is for a node").with_next("raftkv join --dir DIR TOKEN"));
     }
     let contexts = Contexts::path()?;
-    let name: String = format!("{}.{}", invitation.name, invitation.cluster).chars().take(63).collect();
+    let name = context_name(&invitation.name, &invitation.cluster);
     let dir = arguments.dir.unwrap_or_else(|| directory_of(&contexts).join(format!("{name}.{}", invitation.id())));
     let dir = std::path::absolute(&dir).map_err(|cause| Failure::named_file(&dir, &cause))?;
     let [ca, cert, key] = ["ca.crt", "client.crt", "client.key"].map(|name| dir.join(name));
@@ -73,8 +74,10 @@ pub(crate) async fn run(arguments: LoginArguments, globals: &Globals) -> Result<
         if matches!(error, client::Error::Tls { .. }) {
             return Failure::from(error).with_next("check this machine's clock; if it is right, ask for a new token");
         }
-        Failure::from(error)
-            .with_next(format!("as an administrator: raftkv-cli token create {} --login", invitation.name))
+        Failure::from(error).with_next(format!(
+            "as an administrator: raftkv-cli token create {} --login",
+            quoted(invitation.name.as_ref())
+        ))
     })?;
     write(&ca, &reply.authorities)?;
     write(&cert, &reply.certificate)?;
@@ -92,6 +95,14 @@ pub(crate) async fn run(arguments: LoginArguments, globals: &Globals) -> Result<
     ));
     warn_if_environment_overrides();
     Ok(())
+}
+
+/// The name also becomes part of a path, but a user may have any name.
+fn context_name(user: &str, cluster: &str) -> String {
+    let plain = |(position, it): (usize, char)| {
+        if it.is_ascii_alphanumeric() || (position > 0 && "-.".contains(it)) { it } else { '_' }
+    };
+    format!("{user}.{cluster}").chars().enumerate().map(plain).take(63).collect()
 }
 
 fn write(path: &Path, text: &str) -> Result<(), Failure> {

@@ -7,13 +7,14 @@ use crate::failure::{Code, Failure};
 use crate::options::{self};
 use crate::output::{Output, print_result, print_stderr, printable, table, write_table};
 use crate::quoting::quoted;
+use crate::tokens::{bearer_tokens, invitations};
 use clap::Subcommand;
 use client::admin::invitation::Invitation;
-use client::{AccessError, Client, Delete, Error, Put, Range, Scan};
+use client::{AccessError, Client, Error};
 use pki::invitation::{self, InvitationRow, InvitedMember};
-use pki::token::{KEYS, TokenRow, id_of, key_of};
+use pki::token::{self, TokenRow, id_of};
 use protocol::formats::{date, unix_seconds};
-use serde::de::DeserializeOwned;
+use protocol::proto::control::RecordChange;
 use serde_json::json;
 use std::io::{self, Write};
 use std::time::{Duration, SystemTime};
@@ -46,6 +47,9 @@ pub(crate) enum TokenCommand {
         /// with this name. While access control is enabled, the user must exist
         #[arg(long)]
         login: bool,
+        /// How long the certificate of a login is valid, such as 8h [default: 2 years]
+        #[arg(long, value_name = "DURATION", requires = "login", conflicts_with = "metrics", value_parser = lifetime)]
+        lifetime: Option<Duration>,
         /// Allow only reading /metrics and the health routes, as a scraper needs
         #[arg(long, conflicts_with = "login")]
         metrics: bool,
@@ -57,7 +61,7 @@ pub(crate) enum TokenCommand {
     List,
     /// Revoke a token
     ///
-    /// Exits with code 3 if the token does not exist.
+    /// Exits with code 3 if the token does not exist, and with code 4 if a login has already used it.
     Revoke {
         /// The ID of the token, which `token list` shows, or the token itself
         #[arg(value_name = "ID")]
@@ -65,19 +69,23 @@ pub(crate) enum TokenCommand {
     },
 }
 
+fn lifetime(text: &str) -> Result<Duration, String> {
+    options::ttl(text).and_then(pki::check_lifetime)
+}
+
 pub(crate) async fn run(command: TokenCommand, globals: &Globals) -> Result<(), Failure> {
     let client = connect::client(globals)?;
     match command {
-        TokenCommand::Create { name, ttl, login: false, metrics } => {
+        TokenCommand::Create { name, ttl, login: false, metrics, .. } => {
             if !metrics && client.access_status().await?.enabled && is_unknown_user(&client, &name).await {
                 print_stderr(&format!("warning: there is no user `{name}`, so the token has no permissions yet"));
             }
             create(&client, name, ttl.unwrap_or(90 * DAY), metrics, globals).await
         }
-        TokenCommand::Create { name, ttl, login: true, .. } => {
+        TokenCommand::Create { name, ttl, login: true, lifetime, .. } => {
             check_login_user(&client, &name).await?;
             let command = |token: &Invitation| format!("raftkv-cli login {token}");
-            invite(&client, &name, None, ttl.unwrap_or(DAY), command, globals).await
+            invite(&client, &name, None, ttl.unwrap_or(DAY), lifetime, command, globals).await
         }
         TokenCommand::List => list(&client, globals).await,
         TokenCommand::Revoke { token } => revoke(&client, &token, globals).await,
@@ -120,7 +128,7 @@ async fn create(
     let (id, token, row) = TokenRow::create(name, ttl);
     let row = if is_for_metrics { row.for_metrics() } else { row };
     let json = serde_json::to_vec(&row).expect("strings and numbers always serialize to JSON");
-    let written = client.put(Put::new(key_of(&id), json).ttl(ttl).if_absent()).await;
+    let written = client.change_record(RecordChange::write(token::record_of(&id), json, Some(ttl))).await;
     connect::close_session(client, globals).await;
     written?;
     print_result(globals, &token, &json!({ "id": id, "token": token, "expires": date(row.expires) }))
@@ -132,10 +140,15 @@ pub(crate) async fn invite(
     name: &str,
     member: Option<InvitedMember>,
     ttl: Duration,
+    lifetime: Option<Duration>,
     command: impl Fn(&Invitation) -> String,
     globals: &Globals,
 ) -> Result<(), Failure> {
-    let created = Invitation::create(client, name, member, ttl).await;
+    if lifetime.is_some() && client.reserves_own_keys().await? {
+        let cause = "a member of version 0.3.0 would ignore --lifetime, and this cluster still allows such members";
+        return Err(Failure::new(Code::Unsafe, cause).with_next("upgrade all members, and remove node.format_max"));
+    }
+    let created = Invitation::create_limited(client, name, member, ttl, lifetime).await;
     connect::close_session(client, globals).await;
     let invitation = created.map_err(|error| {
         if !matches!(error, Error::Unsupported { .. }) {
@@ -152,35 +165,15 @@ pub(crate) async fn invite(
     print_result(globals, &command, &object)
 }
 
-pub(crate) async fn invitations(client: &Client) -> Result<Vec<(String, InvitationRow)>, Failure> {
-    rows(client, invitation::KEYS).await
-}
-
-/// Revokes a single-use token, and returns whether it existed.
-pub(crate) async fn revoke_invitation(client: &Client, id: &str) -> Result<bool, Error> {
-    Ok(client.delete(Delete::key(invitation::key_of(id))).await?.deleted > 0)
-}
-
-async fn rows<Row: DeserializeOwned>(client: &Client, prefix: &'static str) -> Result<Vec<(String, Row)>, Failure> {
-    let mut scan = client.scan(Scan::new(Range::prefix(prefix))).await?;
-    let mut rows = Vec::new();
-    while let Some(kv) = scan.next().await? {
-        // A client may have written an unrelated key under this prefix.
-        if let Ok(row) = serde_json::from_slice(&kv.value) {
-            rows.push((String::from_utf8_lossy(&kv.key[prefix.len()..]).into_owned(), row));
-        }
-    }
-    Ok(rows)
-}
-
 async fn list(client: &Client, globals: &Globals) -> Result<(), Failure> {
-    let bearers = rows::<TokenRow>(client, KEYS).await?.into_iter().map(|(id, row)| {
+    let bearers = bearer_tokens(client).await?.into_iter().map(|(id, row)| {
         let kind = if row.as_metrics_token().is_some() { "metrics" } else { "http" };
         (id, row, kind)
     });
     let unused = invitations(client).await?.into_iter().filter(|(_, row)| row.used_by.is_none());
     let invitations = unused.map(|(id, row)| (id, row.token, if row.member.is_some() { "join" } else { "login" }));
-    let rows: Vec<_> = bearers.chain(invitations).collect();
+    let now = unix_seconds(SystemTime::now());
+    let rows: Vec<_> = bearers.chain(invitations).filter(|(_, row, _)| row.expires >= now).collect();
     let mut output = Output::escaping();
     let format = output.format(globals);
     output.write(|out| print(out, &rows, format))?;
@@ -193,12 +186,18 @@ async fn revoke(client: &Client, token: &str, globals: &Globals) -> Result<(), F
     };
     // The argument may be a secret, so it is not shown.
     let Some(id) = id_of(token) else { return not_found("this is neither a token nor a token ID".to_owned()) };
-    let revoked = match client.delete(Delete::key(key_of(id))).await {
-        Ok(outcome) if outcome.deleted == 0 => revoke_invitation(client, id).await,
-        outcome => outcome.map(|_| true),
-    };
-    connect::close_session(client, globals).await;
-    if revoked? { Ok(()) } else { not_found(format!("there is no token {id}; it may have expired")) }
+    for name in [token::record_of(id), invitation::record_of(id)] {
+        let Some(value) = client.records(&name).await?.remove("") else { continue };
+        if let Ok(InvitationRow { certificate: Some(issued), .. }) = serde_json::from_slice(&value) {
+            let cause = format!("the token {id} was already exchanged for a certificate, which stays valid");
+            return Err(Failure::new(Code::PreconditionFailed, cause)
+                .with_next(format!("raftkv-cli cert revoke {}", issued.id)));
+        }
+        let revoked = client.change_record(RecordChange::removal(name)).await;
+        connect::close_session(client, globals).await;
+        return Ok(revoked?);
+    }
+    not_found(format!("there is no token {id}; it may have expired"))
 }
 
 fn print(out: &mut dyn Write, tokens: &[(String, TokenRow, &str)], format: Format) -> io::Result<()> {

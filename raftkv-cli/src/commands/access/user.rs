@@ -72,7 +72,7 @@ pub(crate) enum UserCommand {
   raftkv-cli user certificate frontend --ca-dir out/ca --out frontend
   cp out/admin/env frontend && . frontend/env")]
     Certificate {
-        /// The name of the user: 1 to 63 characters of a-z, 0-9 and -
+        /// The name of the user
         name: String,
         /// The directory with ca.crt and ca.key, which `raftkv init` wrote
         #[arg(long, value_name = "DIR")]

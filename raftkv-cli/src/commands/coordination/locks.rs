@@ -1,5 +1,6 @@
 //! `locks`: lists locks and elections with their holders and waiters.
 
+use crate::commands::access::readable::{self, intersection};
 use crate::connection::connect;
 use crate::connection::globals::{Format, Globals};
 use crate::failure::Failure;
@@ -28,7 +29,7 @@ const READS_IN_FLIGHT: usize = 16;
 /// a client from the queue. Any key that is named NAME/LEASE, with its own lease in hexadecimal, looks like
 /// an entry of such a queue, even if a program uses it to register a service.
 ///
-/// The command reads the names of all keys with the prefix, so it needs the permission to read them. In a
+/// The command reads the names of all keys with the prefix that you may read. In a
 /// large store, a prefix makes it faster.
 ///
 /// If the output is not a terminal, each line is `NAME<tab>POSITION<tab>TOKEN<tab>LEASE<tab>CLIENT`. The
@@ -57,7 +58,9 @@ pub(crate) async fn run(arguments: LocksArguments, globals: &Globals) -> Result<
     let prefix = arguments.prefix.unwrap_or_default();
     warn_if_pattern(&prefix);
     let failed = |error| Failure::of_aborted_scan(&error);
-    let (entries, revision) = find(client, bytes_of(prefix.clone())).await.map_err(failed)?;
+    let parts = readable::parts(client, Range::prefix(bytes_of(prefix.clone()))).await?;
+    let (mut entries, revision) = find(client, parts).await.map_err(failed)?;
+    entries.retain(|entry| entry.name.starts_with(&bytes_of(prefix.clone())));
     let mut output = Output::escaping();
     let format = output.format(globals);
     if entries.is_empty() {
@@ -103,18 +106,28 @@ fn fit(mut rows: Vec<[String; 5]>, width: Option<usize>) -> Vec<[String; 5]> {
 }
 
 /// Returns the entries in the order of their names and positions, and the revision that was read.
-async fn find(client: &Client, prefix: Bytes) -> Result<(Vec<Entry>, u64), Error> {
-    let mut scan = client.scan(Scan::new(Range::prefix(prefix.clone())).keys_only()).await?;
+async fn find(client: &Client, parts: Vec<Range>) -> Result<(Vec<Entry>, u64), Error> {
     let mut entries = Vec::new();
-    while let Some(kv) = scan.next().await? {
-        // A longer prefix could select only a part of a queue, and a waiter would look like the holder.
-        entries.extend(Entry::of(&kv).filter(|entry| entry.name.starts_with(&prefix)));
+    let mut revision = None;
+    for part in parts {
+        let mut scan = Scan::new(part.clone()).keys_only();
+        scan.revision = revision;
+        let mut scan = client.scan(scan).await?;
+        revision = Some(scan.revision());
+        // If only a part of a queue was read, a waiter could look like the holder.
+        let is_whole = |entry: &Entry| {
+            let queue = Range::prefix([&entry.name[..], b"/"].concat());
+            intersection(&queue, &part) == queue
+        };
+        while let Some(kv) = scan.next().await? {
+            entries.extend(Entry::of(&kv).filter(is_whole));
+        }
     }
     entries.sort_by(|a, b| (&a.name, a.token).cmp(&(&b.name, b.token)));
     for queue in entries.chunk_by_mut(|a, b| a.name == b.name) {
         queue.iter_mut().enumerate().for_each(|(position, entry)| entry.position = position);
     }
-    Ok((entries, scan.revision()))
+    Ok((entries, revision.expect("there is at least one part")))
 }
 
 impl Entry {

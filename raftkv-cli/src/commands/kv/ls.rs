@@ -1,5 +1,6 @@
 //! `ls`: lists the keys and folders directly below a prefix.
 
+use crate::commands::access::readable::{self, intersection};
 use crate::connection::connect;
 use crate::connection::globals::{Format, Globals};
 use crate::failure::Failure;
@@ -23,7 +24,7 @@ const PAGE_KEYS: u64 = 256;
 /// A folder is the part of a key up to the next slash, and is printed with that slash. `ls app` lists
 /// the key app and the folder app/ if that folder has keys, and otherwise everything that begins with app.
 ///
-/// Prints one name on each line, in order. -o json prints objects with the fields
+/// Only the keys that you may read are included. Prints one name on each line, in order. -o json prints objects with the fields
 /// `key` and `folder`. `scan` lists all keys at any depth, and `du` shows the sizes of folders.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -44,16 +45,14 @@ pub(crate) async fn run(arguments: LsArguments, globals: &Globals) -> Result<(),
     let mut print_name = |name: &[u8], is_folder: bool| output.write(|out| print(out, name, is_folder, format));
     let is_whole_name = !prefix.is_empty() && !prefix.ends_with(b"/");
     let folder = Bytes::from([&prefix[..], b"/"].concat());
-    let has_names = if is_whole_name && has_keys(&client, Range::prefix(folder.clone())).await? {
-        match has_keys(&client, Range::key(prefix.clone())).await {
-            Ok(true) => print_name(&prefix, false)?,
-            // A permission for a folder does not include the key with the folder's name.
-            Ok(false) | Err(Error::Permission { .. }) => {}
-            Err(error) => return Err(error.into()),
+    let parts = readable::parts(&client, Range::prefix(prefix.clone())).await?;
+    let has_names = if is_whole_name && has_keys(&client, &parts, Range::prefix(folder.clone())).await? {
+        if has_keys(&client, &parts, Range::key(prefix.clone())).await? {
+            print_name(&prefix, false)?;
         }
-        list(&client, folder, &mut print_name).await?
+        list(&client, &parts, folder, &mut print_name).await?
     } else {
-        list(&client, prefix, &mut print_name).await?
+        list(&client, &parts, prefix, &mut print_name).await?
     };
     if !has_names && output.is_terminal() {
         print_stderr(&if given.is_empty() {
@@ -65,21 +64,33 @@ pub(crate) async fn run(arguments: LsArguments, globals: &Globals) -> Result<(),
     output.finish()
 }
 
-async fn has_keys(client: &Client, range: Range) -> Result<bool, Error> {
-    Ok(client.scan(Scan::new(range).keys_only().limit(1)).await?.next().await?.is_some())
+/// `parts` are the ranges that the user may read.
+async fn has_keys(client: &Client, parts: &[Range], range: Range) -> Result<bool, Error> {
+    for part in parts.iter().map(|part| intersection(part, &range)).filter(|part| !part.is_empty()) {
+        if client.scan(Scan::new(part).keys_only().limit(1)).await?.next().await?.is_some() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Passes each name below `prefix` to `take`, and returns whether there was one.
 async fn list(
     client: &Client,
+    parts: &[Range],
     prefix: Bytes,
     take: &mut impl FnMut(&[u8], bool) -> Result<(), Failure>,
 ) -> Result<bool, Failure> {
     let mut rest = Range::prefix(prefix.clone());
     let mut revision = None;
     let mut has_names = false;
-    while !rest.is_empty() {
-        let mut scan = Scan::new(rest.clone()).keys_only().limit(PAGE_KEYS);
+    let mut parts = parts.iter().peekable();
+    while let Some(part) = parts.peek().map(|part| intersection(part, &rest)) {
+        if part.is_empty() {
+            parts.next();
+            continue;
+        }
+        let mut scan = Scan::new(part).keys_only().limit(PAGE_KEYS);
         scan.revision = revision;
         let mut page = client.scan(scan).await.map_err(|error| Failure::of_aborted_scan(&error))?;
         revision = Some(page.revision());
@@ -98,7 +109,7 @@ async fn list(
             }
         }
         if !page.summary().is_some_and(|summary| summary.more) {
-            break;
+            parts.next();
         }
     }
     Ok(has_names)

@@ -4,6 +4,7 @@ use crate::commands::revisions::hold::Hold;
 use crate::commands::revisions::times::revision_at;
 use crate::connection::connect;
 use crate::connection::globals::Globals;
+use crate::etcd::access::check_export;
 use crate::etcd::copy_out::copy_out;
 use crate::etcd::{Etcd, EtcdOptions};
 use crate::failure::{Code, Failure};
@@ -17,6 +18,7 @@ use clap::Args;
 use client::{Level, Range, Scan, ScanStream};
 use indicatif::{ProgressBar, ProgressState, ProgressStyle};
 use pki::atomic_file::AtomicFile;
+use protocol::access::records::KEYS_OF_FORMAT_8;
 use protocol::formats::counted;
 use std::ffi::OsString;
 use std::fmt;
@@ -45,7 +47,7 @@ const FILE_OPTIONS: [&str; 7] = ["file", "format", "strip_prefix", "rev", "at", 
 ///
 /// In a .env file, values have quotes only if a shell needs them. Values must be text, and keys may
 /// contain only letters, digits and _-./:@ (a shell accepts only letters, digits and _). Otherwise nothing
-/// is written, and the exit code is 2. The cluster's own keys under .raftkv/ are omitted.
+/// is written, and the exit code is 2.
 ///
 /// Automatic compaction normally waits for an export. If its revision is compacted, the node keeps the
 /// data that is still to be read, for up to an hour.
@@ -88,6 +90,9 @@ pub(crate) struct ExportArguments {
     /// --etcd-ca or --etcd-cert is given; an https endpoint always uses TLS
     #[arg(long, value_name = "ENDPOINT,…", conflicts_with_all = FILE_OPTIONS)]
     pub(crate) to_etcd: Option<String>,
+    /// Copy to etcd even if it has no access control, although this cluster has
+    #[arg(long, requires = "to_etcd", conflicts_with_all = FILE_OPTIONS)]
+    pub(crate) allow_open: bool,
     #[command(flatten)]
     pub(crate) etcd: EtcdOptions,
 }
@@ -104,6 +109,9 @@ pub(crate) async fn run(mut arguments: ExportArguments, globals: &Globals) -> Re
         arguments.etcd.check_use_of_tls(endpoints)?;
         let etcd =
             Etcd::connect(endpoints, &arguments.etcd, globals.timeout, "raftkv-cli export --to-etcd ENDPOINT").await?;
+        if !arguments.allow_open {
+            check_export(&client, &etcd).await?;
+        }
         return copy_out(client, etcd, range).await?.print(globals.output, true);
     }
     let mut scan = Scan::new(range.clone()).level(arguments.level.level()?);
@@ -115,7 +123,9 @@ pub(crate) async fn run(mut arguments: ExportArguments, globals: &Globals) -> Re
     }
     let scan = client.scan(scan).await.map_err(|error| Failure::of_read(&error, "--rev"))?;
     let revision = scan.revision();
-    let export = Export { scan, encoder: Encoder::new(arguments.format.unwrap_or_default()), stripped_bytes };
+    let skips_own_keys = client.reserves_own_keys().await?;
+    let export =
+        Export { scan, encoder: Encoder::new(arguments.format.unwrap_or_default()), stripped_bytes, skips_own_keys };
     let writing = write_out(export, &arguments.file, arguments.format);
     // A stale export must work without a leader, and a hold needs one.
     if matches!(arguments.level.level()?, Level::Stale { .. }) {
@@ -151,6 +161,8 @@ struct Export {
     encoder: Encoder,
     /// The length of the prefix that is removed from each key.
     stripped_bytes: usize,
+    /// Whether the cluster still keeps its tokens in keys.
+    skips_own_keys: bool,
 }
 
 impl Export {
@@ -162,7 +174,7 @@ impl Export {
     ) -> Result<(u64, u64), Failure> {
         let mut exported = 0;
         while let Some(mut kv) = self.scan.next().await.map_err(|error| Failure::of_aborted_scan(&error))? {
-            if self.encoder.omits(&kv.key) {
+            if self.skips_own_keys && kv.key.starts_with(KEYS_OF_FORMAT_8.as_bytes()) {
                 continue;
             }
             kv.key = kv.key.slice(self.stripped_bytes..);

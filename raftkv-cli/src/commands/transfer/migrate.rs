@@ -10,12 +10,13 @@ use crate::options::bytes_of;
 use crate::output::{print_result, print_stderr};
 use clap::Args;
 use client::{Client, Range};
+use pki::revocation_list::{Sha256Digest, digests_of};
 use serde_json::json;
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The options that have no effect without a copy.
-const COPY_OPTIONS: [&str; 9] = [
+const COPY_OPTIONS: [&str; 11] = [
     "dry_run",
     "follow",
     "cut_over",
@@ -24,6 +25,8 @@ const COPY_OPTIONS: [&str; 9] = [
     "history_revisions",
     "certificate_users",
     "etcd_config",
+    "etcd_crl",
+    "allow_unknown",
     "allow_unserved",
 ];
 
@@ -71,16 +74,23 @@ pub(crate) struct MigrateArguments {
     /// Copy at most this many revisions of history, instead of all that etcd still has
     #[arg(long, value_name = "COUNT")]
     history_revisions: Option<u64>,
-    /// Migrate even if this cluster would admit clients that etcd refuses, or if that cannot be determined
+    /// Migrate even if it cannot be determined whether this cluster would admit clients that etcd refuses. Every known
+    /// restriction still applies
+    #[arg(long)]
+    allow_unknown: bool,
+    /// Like --allow-unknown, and migrate even if the report shows that this cluster would admit such clients
     #[arg(long)]
     allow_open: bool,
     /// Migrate even if the nodes take over only some of the addresses on which etcd serves clients
     #[arg(long)]
     allow_unserved: bool,
-    /// The environment file or the YAML configuration of the first member in --from-etcd, so that the
-    /// preflight check knows the settings that are not on its command line. Can be repeated
+    /// The settings of the first member in --from-etcd, if it runs on another machine: a copy of its
+    /// /proc/PID/cmdline followed by /proc/PID/environ. Repeat the option for the file of its --config-file
     #[arg(long, value_name = "FILE")]
     etcd_config: Vec<PathBuf>,
+    /// A copy of the file of etcd's --client-crl-file, if etcd runs on another machine
+    #[arg(long, value_name = "FILE")]
+    etcd_crl: Option<PathBuf>,
     /// The users of etcd who have only certificates, and need no password here
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     certificate_users: Vec<String>,
@@ -130,6 +140,14 @@ async fn end_cut_over(client: &Client, arguments: MigrateArguments, globals: &Gl
     check_addresses(client, arguments.from_etcd.as_deref(), arguments.etcd, false).await
 }
 
+fn read_lists(path: &Path) -> Result<Vec<Sha256Digest>, Failure> {
+    let file = pki::small_file::read(path).map_err(|cause| Failure::named_file(path, &cause))?;
+    digests_of(&file).map_err(|cause| {
+        Failure::usage(format!("{} cannot be used: {cause}", path.display()))
+            .with_next("give a copy of the file of etcd's --client-crl-file")
+    })
+}
+
 async fn copy(client: &Client, arguments: MigrateArguments, globals: &Globals) -> Result<(), Failure> {
     let endpoints = arguments.from_etcd.expect("clap requires the option");
     let etcd_files = ConfigurationFile::read_all(&arguments.etcd_config)?;
@@ -146,6 +164,8 @@ async fn copy(client: &Client, arguments: MigrateArguments, globals: &Globals) -
         history_revisions: arguments.history_revisions,
         certificate_users: arguments.certificate_users,
         allow_open: arguments.allow_open,
+        allow_unknown: arguments.allow_unknown || arguments.allow_open,
+        etcd_lists: arguments.etcd_crl.as_deref().map(read_lists).transpose()?,
         allow_unserved: arguments.allow_unserved,
         etcd_files,
         allow_missing_passwords: arguments.allow_missing_passwords,

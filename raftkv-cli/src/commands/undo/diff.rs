@@ -25,7 +25,7 @@ const DIFF_TIMEOUT: Duration = Duration::from_secs(1);
 /// order, followed by an indented line diff if the values are text. -o json prints one object per line, with
 /// the key as it was `before` and as it is `after`. `rollback` undoes these changes.
 ///
-/// A key that has its old value again is not shown, nor are the cluster's own keys under .raftkv/.
+/// A key that has its old value again is not shown.
 #[derive(Debug, Args)]
 #[command(after_help = r#"Examples:
   raftkv-cli diff --prefix config/ --at 10m

@@ -31,9 +31,8 @@ const DISPLAY_WIDTH_MAX: usize = 68;
 /// command prints a summary to standard error, and asks before it writes. Without a terminal, it needs --yes or
 /// --dry-run, and otherwise exits with code 8. Prints how many keys were restored.
 ///
-/// A key that has a lease, or that had one at that time, is skipped, because it may be a lock. So are the
-/// cluster's own keys under .raftkv/. A key that is changed after the summary is never overwritten, and the
-/// command then exits with code 4.
+/// A key that has a lease, or that had one at that time, is skipped, because it may be a lock. A key that is changed
+/// after the summary is never overwritten, and the command then exits with code 4.
 ///
 /// The keys are restored at one revision if they fit into a transaction, which holds 512 keys by default.
 /// Otherwise they are restored in steps, and other clients may see a part of them restored. After an

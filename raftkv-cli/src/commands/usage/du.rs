@@ -1,12 +1,14 @@
 //! `du`: the keys and bytes in each folder below a prefix.
 
 use super::align_numbers;
+use crate::commands::access::readable;
 use crate::connection::connect;
 use crate::connection::globals::{Format, Globals};
 use crate::failure::Failure;
 use crate::options::{bytes_of, warn_if_pattern};
 use crate::output::{Output, human_bytes, printable, printable_key, table, write_table};
 use clap::Args;
+use client::Range;
 use protocol::proto::operations::{Folder, FoldersRequest};
 use std::ffi::OsString;
 use std::io::{self, Write};
@@ -18,7 +20,7 @@ const NUMBERS_WIDTH: usize = 28;
 ///
 /// A folder ends at the next slash after the prefix. The largest folder comes first, and the row of
 /// the prefix itself stands for the keys that are in no folder. The bytes are those of the keys and
-/// their current values, as in `quota`. This command needs the permission to read the prefix.
+/// their current values, as in `quota`. Only the keys that you may read are counted.
 ///
 /// If the output is not a terminal, each line is `FOLDER<tab>KEYS<tab>BYTES`.
 #[derive(Debug, Args)]
@@ -33,13 +35,13 @@ pub(crate) struct DuArguments {
 pub(crate) async fn run(arguments: DuArguments, globals: &Globals) -> Result<(), Failure> {
     let client = connect::client(globals)?;
     let prefix = arguments.prefix.unwrap_or_default();
-    let (mut request, mut parts) = (FoldersRequest { prefix: bytes_of(prefix.clone()), from: None }, Vec::new());
-    loop {
-        let page = client.folders(request.clone()).await?;
-        parts.extend(page.folders);
-        request.from = page.next;
-        if request.from.is_none() {
-            break;
+    let mut parts = Vec::new();
+    for Range { start, end } in readable::parts(&client, Range::prefix(bytes_of(prefix.clone()))).await? {
+        let mut request = FoldersRequest { prefix: bytes_of(prefix.clone()), from: Some(start), until: end };
+        while request.from.is_some() {
+            let page = client.folders(request.clone()).await?;
+            parts.extend(page.folders);
+            request.from = page.next;
         }
     }
     if parts.is_empty() {

@@ -42,6 +42,8 @@ use crate::process::interrupt;
 use client::{Client, Range};
 use cut_over::{CutOver, Members};
 use destination::{Destination, Notes, describe_source};
+use passwords::PasswordCheck;
+use pki::revocation_list::Sha256Digest;
 use protocol::migration::cut_over::Coordinator;
 use protocol::proto::control::{Source, Stage};
 use std::time::Duration;
@@ -63,8 +65,12 @@ pub(crate) struct Plan {
     pub(crate) goal: Goal,
     /// The maximum number of revisions of history.
     pub(crate) history_revisions: Option<u64>,
-    /// Whether this cluster may admit clients that etcd refuses.
+    /// Whether this cluster may admit the clients that the report says etcd refuses.
     pub(crate) allow_open: bool,
+    /// Whether it may remain unknown that etcd refuses certain clients.
+    pub(crate) allow_unknown: bool,
+    /// The digests of etcd's revocation lists, if the operator has supplied a copy.
+    pub(crate) etcd_lists: Option<Vec<Sha256Digest>>,
     /// Whether the nodes may leave out listeners of etcd.
     pub(crate) allow_unserved: bool,
     /// The settings of etcd that the operator has supplied.
@@ -130,6 +136,7 @@ impl Migrated {
 struct Prepared {
     transfer: Transfer,
     access: Access,
+    passwords: PasswordCheck,
     source: Source,
     members: Members,
 }
@@ -154,14 +161,15 @@ pub(crate) async fn migrate(
     {
         describe_source(client, &Source { was_denied: true, ..Notes::read(client).await?.source() }).await?;
     }
-    let Prepared { mut transfer, access, source, members } = prepared?;
+    let Prepared { mut transfer, access, passwords, source, members } = prepared?;
     let Goal::CutOver { stop_command } = &plan.goal else {
         finish_if_unchanged(&mut transfer).await?;
         return Migrated::read(client, transfer.destination.revision(), &source, None).await;
     };
     let latest = transfer.destination.attempt();
     let coordinator = Coordinator::begin(latest, latest.owner, stop_command.is_some());
-    let cut_over = CutOver::new(client, &etcd, members, stop_command.as_deref()).copying(&mut transfer, &access);
+    let cut_over =
+        CutOver::new(client, &etcd, members, stop_command.as_deref()).copying(&mut transfer, &access, passwords);
     let ended = cut_over.run(coordinator).await?;
     Migrated::read(client, ended.attempt.revision, &source, ended.pause).await
 }
@@ -201,8 +209,13 @@ async fn prepare(client: &Client, etcd: &Etcd, plan: &Plan, preflight: Preflight
     if is_following {
         print_stderr("following etcd's changes; to finish the migration, run this command with --cut-over");
     }
+    let is_last_chance = matches!(plan.goal, Goal::CutOver { .. }) && passwords::can_change_unnoticed(&access);
+    let passwords = if is_last_chance {
+        transfer.follow_during(PasswordCheck::begin(etcd, plan)).await??
+    } else {
+        PasswordCheck::default()
+    };
     loop {
-        let is_last_chance = matches!(plan.goal, Goal::CutOver { .. }) && passwords::can_change_unnoticed(&access);
         if is_last_chance || transfer.follow_during(access.is_outdated(etcd)).await?? {
             access = transfer.follow_during(users::copy(client, owner, etcd, guards)).await??;
         }
@@ -216,7 +229,7 @@ async fn prepare(client: &Client, etcd: &Etcd, plan: &Plan, preflight: Preflight
         passwords::check(client, etcd, &access, plan).await?;
         approach(&mut transfer, &mut members).await?;
     }
-    Ok(Prepared { transfer, access, source, members })
+    Ok(Prepared { transfer, access, passwords, source, members })
 }
 
 /// Does the remaining work that would otherwise lengthen the pause.
@@ -244,7 +257,6 @@ async fn finish_if_unchanged(transfer: &mut Transfer) -> Result<(), Failure> {
     if transfer.destination.attempt().stage() != Stage::NotBegun {
         return Err(recovery::incomplete_cut_over());
     }
-    transfer.scope.check_own_keys(&transfer.etcd).await?;
     transfer.synchronize_leases(true).await?;
     transfer.catch_up().await?;
     if !transfer.has_changed() {

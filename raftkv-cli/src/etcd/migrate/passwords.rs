@@ -20,6 +20,9 @@ use protocol::proto::control::{CopiedPassword, Phase, request};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
+/// This leaves time for the rest of the cut-over.
+const FENCED_SNAPSHOT_TIME_MAX: Duration = Duration::from_secs(3);
+
 /// Gives the users who were just copied their passwords, as far as that is possible without the operator.
 /// `own` describes the access control of this cluster, and the operator's user.
 pub(super) async fn copy(
@@ -70,6 +73,47 @@ pub(super) fn need_snapshot(access: &Access, etcd: &Etcd) -> bool {
 /// Whether only another snapshot would reveal a new password. etcd 3.4 does not report its auth revision.
 pub(super) fn can_change_unnoticed(access: &Access) -> bool {
     access.status.is_enabled && access.status.revision.is_none() && access.definitions.is_some()
+}
+
+/// Finds out whether a password has changed between the last copy and the fence, if only a snapshot can tell.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct PasswordCheck {
+    /// The auth revision of a snapshot from before the last copy.
+    revision: Option<u64>,
+    allows_unknown: bool,
+}
+
+impl PasswordCheck {
+    pub(super) async fn begin(etcd: &Etcd, plan: &Plan) -> Result<PasswordCheck, Failure> {
+        let check = PasswordCheck { revision: None, allows_unknown: plan.allow_unknown };
+        match snapshot::read_access(etcd, 0).await {
+            Ok(access) => Ok(PasswordCheck { revision: Some(access.revision), ..check }),
+            Err(cause) => check.unknown(&cause).map(|()| check),
+        }
+    }
+
+    /// Call this behind the fence. It does not copy a new password, because a fenced etcd lets any user set one.
+    pub(super) async fn have_changed(self, etcd: &Etcd) -> Result<bool, Failure> {
+        let Some(revision) = self.revision else { return Ok(false) };
+        let late = |_| Err("etcd's snapshot takes too long to download while writes are paused".to_owned());
+        match tokio::time::timeout(FENCED_SNAPSHOT_TIME_MAX, snapshot::read_access(etcd, revision))
+            .await
+            .unwrap_or_else(late)
+        {
+            Ok(access) => Ok(access.revision != revision),
+            Err(cause) => self.unknown(&cause).map(|()| false),
+        }
+    }
+
+    fn unknown(self, cause: &str) -> Result<(), Failure> {
+        let text = format!("this version of etcd shows a changed password only in a snapshot, but {cause}");
+        if !self.allows_unknown {
+            let next = "make sure that nobody changes a password during the cut-over, and add --allow-unknown";
+            return Err(Failure::new(Code::Unsafe, text).with_next(next));
+        }
+        print_stderr(&format!("warning: {text}"));
+        Ok(())
+    }
 }
 
 fn users(access: &Access) -> impl Iterator<Item = &str> {

@@ -1,9 +1,8 @@
 //! Which keys and revisions are migrated, and whether they fit this cluster.
 
 use crate::etcd::feed::Watched;
-use crate::etcd::pairs::count;
-use crate::etcd::{Etcd, OWN_PREFIX, is_own_key, is_within};
-use crate::failure::{Code, Failure};
+use crate::etcd::{Etcd, is_within};
+use crate::failure::Failure;
 use crate::output::printable;
 use client::Range;
 use protocol::proto::control::Pair;
@@ -28,7 +27,7 @@ impl Scope {
     }
 
     pub(super) fn contains(&self, key: &[u8]) -> bool {
-        is_within(&self.range, key) && !is_own_key(key)
+        is_within(&self.range, key)
     }
 
     /// Fails if a key does not fit this cluster.
@@ -50,18 +49,6 @@ impl Scope {
         };
         let cause = format!("the key {} of revision {} {problem}", printable(&pair.key, 100), pair.mod_revision);
         Err(Failure::other(cause).with_next(format!("{next}, and run the command again")))
-    }
-
-    /// Fails if opening this cluster would drop keys that etcd has under [`OWN_PREFIX`].
-    pub(super) async fn check_own_keys(&self, etcd: &Etcd) -> Result<(), Failure> {
-        let own = Range::prefix(OWN_PREFIX);
-        let end = [own.end, self.range.end.clone()].into_iter().flatten().min();
-        let both = Range { start: own.start.max(self.range.start.clone()), end };
-        if both.is_empty() || count(etcd, &both).await.map_err(|status| etcd.failure(&status))?.0 == 0 {
-            return Ok(());
-        }
-        let cause = "etcd has keys under .raftkv/, where raftkv keeps its tokens, and they are not copied";
-        Err(Failure::new(Code::Unsafe, cause).with_next("delete them in etcd, and run the command again"))
     }
 
     /// Returns the first revision that a copy should include, and etcd's latest revision.

@@ -7,9 +7,9 @@ use super::destination::{Destination, check_owner};
 use super::leases::Leases;
 use super::scope::Scope;
 use crate::etcd::feed::{self, Batch, Feed, PUT_BYTES, STEP_BYTES, size};
-use crate::etcd::{Etcd, format_count, is_own_key};
+use crate::etcd::{Etcd, format_count};
 use crate::failure::Failure;
-use crate::output::{print_stderr, printable};
+use crate::output::print_stderr;
 use client::{Error, Range};
 use protocol::proto::control::{Pair, Phase, Replay, step};
 use std::time::Duration;
@@ -39,7 +39,6 @@ pub(super) struct Transfer {
     next_report: Instant,
     /// The revision of the last compaction that this process has followed.
     compacted: u64,
-    has_warned: bool,
 }
 
 /// Why a copy or a replay cannot continue.
@@ -83,7 +82,6 @@ impl Transfer {
             pending: Batch::default(),
             copies: 0,
             compacted: 0,
-            has_warned: false,
             last_change: 0,
             first_revision,
             reached: watch::Sender::new(0),
@@ -189,7 +187,6 @@ impl Transfer {
                 batch = feed.next() => self.pending = batch?,
                 () = wake => return Ok(()),
             }
-            self.drop_own_keys();
             // Steps take the changes from the end.
             self.pending.changes.reverse();
         }
@@ -204,18 +201,6 @@ impl Transfer {
             self.copies = 0;
         }
         Ok(())
-    }
-
-    fn drop_own_keys(&mut self) {
-        let Batch { changes, first_changes, .. } = &mut self.pending;
-        for changes in first_changes.iter_mut().chain([changes]) {
-            for own in changes.extract_if(.., |change| is_own_key(&change.key)) {
-                if own.version != 0 && !std::mem::replace(&mut self.has_warned, true) {
-                    let key = printable(&own.key, 100);
-                    print_stderr(&format!("warning: keys under .raftkv/, such as {key}, are not copied"));
-                }
-            }
-        }
     }
 
     /// Removes whole revisions for one step from the pending changes.

@@ -5,7 +5,8 @@ use super::passwords;
 use crate::etcd::Etcd;
 use crate::etcd::access::{Access, Definitions, ROOT};
 use crate::failure::{Code, Failure};
-use crate::output::printable;
+use crate::output::{print_stderr, printable};
+use crate::tokens::issued_credentials;
 use client::{AccessChange, AccessStatus, Client, User};
 use protocol::migration::notes::{BARRED, COPIED, LOGIN_NEEDS_CERTIFICATE, SET};
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,15 +14,15 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The restrictions that keep clients at the access that etcd allowed.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Guards {
-    /// Whether certificates from etcd's CA are kept from acting as users that exist only here. They
-    /// are always kept from acting as the operator.
-    pub(super) bars_other_users: bool,
-    /// Whether they are kept from acting as etcd's users, because etcd ignores their names.
+    /// Whether certificates from etcd's CA are kept from acting as etcd's users, because etcd ignores their names.
+    /// They are always kept from acting as the users that exist only here.
     pub(super) bars_copied_users: bool,
     pub(super) login_needs_certificate: bool,
+    /// Whether the operator accepts the [`open_credentials`].
+    pub(super) allows_open: bool,
 }
 
-/// Copies users, roles and passwords, and enables access control if etcd has it. Returns what was copied.
+/// Copies users, roles and passwords, and enables or disables access control as etcd needs it. Returns what was copied.
 ///
 /// The cluster does not tie these changes to the migration's `owner`. Each of them is therefore preceded
 /// by a check, so that a process that has stalled does not undo the work of its successor.
@@ -31,12 +32,20 @@ pub(super) async fn copy(client: &Client, owner: u64, etcd: &Etcd, guards: Guard
         Ok::<_, Failure>(client.change_access(change).await?)
     };
     let access = Access::read(etcd).await?;
-    let own = client.access_status().await?;
+    let mut own = client.access_status().await?;
     if let Some(cause) = name_conflict(&access, &own.own_name) {
         return Err(Failure::new(Code::Unsafe, cause));
     }
+    if let Some(cause) = open_credentials(client, &access, &own).await?.filter(|_| !guards.allows_open) {
+        return Err(Failure::new(Code::Unsafe, cause).with_next("revoke them, or accept this with --allow-open"));
+    }
     let notes = Notes::read(client).await?;
     let mut existing = client.users().await?;
+    if own.enabled && opens(&access, &existing) {
+        apply(AccessChange::Disable).await?;
+        own.enabled = false;
+        print_stderr("access control is now disabled, as in etcd; to enable it: raftkv-cli auth enable");
+    }
     let is_deleted = |user: &mut User| {
         let is_gone = access.definitions.is_some() && !access.has_user(&user.name);
         is_gone && user.name != own.own_name && notes.has(COPIED, &user.name)
@@ -68,6 +77,23 @@ pub(super) async fn copy(client: &Client, owner: u64, etcd: &Etcd, guards: Guard
     Ok(access)
 }
 
+/// Describes the credentials that any client of this open cluster could have issued for one of etcd's users.
+pub(super) async fn open_credentials(
+    client: &Client,
+    access: &Access,
+    own: &AccessStatus,
+) -> Result<Option<String>, Failure> {
+    let issued = if access.status.is_enabled && !own.enabled { issued_credentials(client).await? } else { Vec::new() };
+    let cause = "etcd has access control, but any client of this cluster could have issued these credentials";
+    Ok((!issued.is_empty()).then(|| format!("{cause}: {}", issued.join("; "))))
+}
+
+/// Whether access control is disabled for etcd's clients, which have no users. Any user but the first shows that the
+/// operator wants access control.
+pub(super) fn opens(access: &Access, existing: &[User]) -> bool {
+    !access.status.is_enabled && existing.iter().all(|user| user.name == pki::FIRST_USER)
+}
+
 /// Describes the conflict if one of etcd's users would get the operator's role `root`.
 pub(super) fn name_conflict(access: &Access, own: &str) -> Option<String> {
     let roles = access.definitions.as_ref().filter(|_| access.status.is_enabled)?.users.get(own)?;
@@ -85,7 +111,7 @@ fn wanted_notes(access: &Access, existing: &[User], own: &str, guards: Guards) -
     let mut notes: BTreeSet<String> = copied().map(|name| [COPIED, name].concat()).collect();
     if access.status.is_enabled {
         let others = existing.iter().map(|user| &user.name[..]);
-        let others = others.filter(|_| guards.bars_other_users && access.definitions.is_some());
+        let others = others.filter(|_| access.definitions.is_some());
         let only_here = others.chain([own]).filter(|name| !access.has_user(name));
         let barred = only_here.chain(copied().filter(|_| guards.bars_copied_users));
         notes.extend(barred.map(|name| [BARRED, name].concat()));

@@ -59,7 +59,6 @@ pub(super) async fn counts(transfer: &mut Transfer) -> Result<(), Failure> {
     let mut reached = transfer.reached.subscribe();
     let compare = async {
         let (theirs, revision) = pairs::count(&etcd, &scope.range).await.map_err(|status| etcd.failure(&status))?;
-        scope.check_own_keys(&etcd).await?;
         wait_for(&mut reached, revision).await;
         match count_keys(&client, Scan::new(Range::all()).at_revision(revision)).await? {
             ours if ours == theirs => Ok(()),

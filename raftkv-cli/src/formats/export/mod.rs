@@ -7,7 +7,6 @@ mod env;
 use crate::failure::Failure;
 use clap::ValueEnum;
 use client::KeyValue;
-use client::kv::own_keys::is_own_key;
 use protocol::formats::{self, Parts};
 
 /// A format that `export` writes.
@@ -31,12 +30,6 @@ impl Encoder {
     pub(crate) fn new(format: ExportFormat) -> Encoder {
         let text = if format == ExportFormat::Csv { csv::HEADER.into() } else { Vec::new() };
         Encoder { format, text, env: env::Notes::default(), csv_warning: None }
-    }
-
-    /// Returns whether the file must not contain this key. A `.env` file records no leases, so importing it
-    /// would bring back tokens that have been revoked since the export.
-    pub(crate) fn omits(&self, key: &[u8]) -> bool {
-        self.format == ExportFormat::Env && is_own_key(key)
     }
 
     /// Adds a key-value pair, and passes the text that is ready to `write`.

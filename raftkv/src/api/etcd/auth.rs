@@ -31,11 +31,13 @@ type Changed = etcd_api::etcdserverpb::AuthEnableResponse;
 
 impl EtcdApi {
     pub(super) async fn auth_enable(&self, _: AuthEnableRequest) -> Result<Changed, Status> {
-        // As in etcd, a user `root` with the `root` role must exist.
+        // As in etcd, a user `root` with the `root` role must exist, unless there is nothing to do.
         let root = self.show(What::User(ROOT.to_owned())).await?;
-        let root = root.users.first().ok_or_else(errors::root_user_not_found)?;
-        if !root.roles.iter().any(|role| role == ROOT) {
-            return Err(errors::root_role_not_granted());
+        if !self.ticket.state().is_guarded() {
+            let root = root.users.first().ok_or_else(errors::root_user_not_found)?;
+            if !root.roles.iter().any(|role| role == ROOT) {
+                return Err(errors::root_role_not_granted());
+            }
         }
         let enable = Change::Enable(wire::AccessEnable { become_root: false, by_password: true });
         self.change_access(enable).await
@@ -66,7 +68,8 @@ impl EtcdApi {
     }
 
     pub(super) async fn user_add(&self, request: AuthUserAddRequest) -> Result<Changed, Status> {
-        let AuthUserAddRequest { name, password, options, .. } = request;
+        let AuthUserAddRequest { name, password, options, hashed_password } = request;
+        refuse_hash(&hashed_password)?;
         let has_password = !options.is_some_and(|options| options.no_password);
         let password = non_empty_password(password).filter(|_| has_password);
         let add = wire::NewUser { name: require_name(name, errors::user_empty)?, password, roles: Vec::new() };
@@ -89,7 +92,8 @@ impl EtcdApi {
     }
 
     pub(super) async fn user_change_password(&self, request: AuthUserChangePasswordRequest) -> Result<Changed, Status> {
-        let AuthUserChangePasswordRequest { name, password, .. } = request;
+        let AuthUserChangePasswordRequest { name, password, hashed_password } = request;
+        refuse_hash(&hashed_password)?;
         let change = Change::SetPassword(wire::Password { user: name, password: non_empty_password(password) });
         self.change_access(change).await
     }
@@ -186,6 +190,12 @@ fn check_refusal(refusal: AccessRefusal) -> Result<(), Status> {
         AccessRefusal::PermissionNotGranted => errors::permission_not_granted(),
         AccessRefusal::NoRoot => errors::invalid_auth_management(),
     })
+}
+
+/// etcd's servers fill in this field for their own log. Ignoring it would leave the user without a password.
+fn refuse_hash(hashed_password: &str) -> Result<(), Status> {
+    let cause = "raftkv does not accept hashedPassword; send the password itself in the field password";
+    if hashed_password.is_empty() { Ok(()) } else { Err(Status::invalid_argument(cause)) }
 }
 
 /// Treats an empty password as no password. etcd accepts an empty password, but raftkv does not

@@ -197,7 +197,7 @@ impl EtcdService {
                 // libraries would reopen a failed stream forever.
                 Err(why @ (Refusal::NoCredential | Refusal::InvalidLogin)) if method.path == WATCH_PATH => {
                     let caller =
-                        Caller { principal: Principal::Unnamed, source: Some(link.source.clone()), api: Api::Grpc };
+                        Caller { source: Some(link.source.clone()), ..Caller::new(Principal::Unnamed, Api::Grpc) };
                     let ticket = self.gate.enter(caller, Intent::Route(Operation::DeniedStream)).await;
                     return Ok(api(ticket.map_err(status_of)?).open_watches(head.headers.clone(), body, Some(why)));
                 }

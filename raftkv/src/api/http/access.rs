@@ -16,9 +16,10 @@ use futures_util::TryStreamExt;
 use http_body_util::{BodyStream, StreamBody};
 use parking_lot::Mutex;
 use protocol::sharing::Source;
-use replica::serving::login::TOKEN_TTL;
+use replica::serving::login::{self, TOKEN_TTL};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use storage::payload::{Credential, EncodedCredential};
 
 /// The client of a connection, and its login.
 pub(crate) struct Connection {
@@ -104,7 +105,7 @@ fn is_same_origin(head: &Parts, is_plaintext: bool) -> bool {
 
 /// Whether a request without TLS may come from a site that has pointed its own name at this machine
 /// (DNS rebinding). Browsers do not use HTTP/2 without TLS.
-fn may_be_rebound(head: &Parts) -> bool {
+pub(crate) fn may_be_rebound(head: &Parts) -> bool {
     head.version != Version::HTTP_2 && !host_of(head).is_none_or(is_loopback)
 }
 
@@ -136,9 +137,10 @@ impl HttpApi {
         operation: Operation,
     ) -> Result<Ticket, Refusal> {
         let identified = self.identify(connection, head, api, operation).await;
-        let principal = identified.unwrap_or_else(|refusal| Principal::Stranger(Box::new(refusal)));
+        let stranger = |refusal| (Principal::Stranger(Box::new(refusal)), EncodedCredential::default());
+        let (principal, credential) = identified.unwrap_or_else(stranger);
         let source = Some(connection.source_of(&principal, &self.gate)?);
-        self.gate.enter(Caller { principal, source, api }, Intent::Route(operation)).await
+        self.gate.enter(Caller { principal, credential, source, api }, Intent::Route(operation)).await
     }
 
     /// Returns the bearer token that has to stay valid until the response to this request has been sent.
@@ -175,9 +177,9 @@ impl HttpApi {
         head: &Parts,
         api: Api,
         operation: Operation,
-    ) -> Result<Principal, Refusal> {
+    ) -> Result<(Principal, EncodedCredential), Refusal> {
         if matches!(operation, Operation::Probe | Operation::HealthCheck) {
-            return Ok(Principal::Unnamed);
+            return Ok((Principal::Unnamed, EncodedCredential::default()));
         }
         self.check_connection(connection, head)?;
         let rules = &self.gate.rules;
@@ -185,20 +187,29 @@ impl HttpApi {
         let is_trusted = has_certificate || connection.link.is_plaintext || self.settings.insecure_allow_anonymous;
         // As in etcd, a login takes precedence over a certificate. A new login ignores the old token.
         let login = api.is_etcd().then(|| login_token(&head.headers)).flatten();
+        let certificate: EncodedCredential = connection.link.source.attachment().cloned().unwrap_or_default();
         let by_password = match login {
-            _ if operation == Operation::LogIn => Some(Principal::Unnamed),
-            Some(token) => Box::pin(self.check_login(connection, token, operation)).await?,
+            _ if operation == Operation::LogIn => Some((Principal::Unnamed, certificate.clone())),
+            Some(token) => Box::pin(self.check_login(connection, token, operation)).await?.map(|login| {
+                let credential = Credential { password: Some(login.password), ..certificate.parts() };
+                (Principal::User(login.user.into()), credential.encode())
+            }),
             None => None,
         };
         if by_password.is_some() && !is_trusted {
             Box::pin(rules.check_login_without_certificate(operation)).await?;
         }
-        if let Some(principal) = by_password.or_else(|| self.certified(connection)) {
-            return Ok(principal);
+        if let Some(identified) = by_password {
+            return Ok(identified);
+        } else if let Some(principal) = self.certified(connection) {
+            return Ok((principal, certificate));
         }
         match bearer_token(head).filter(|_| login.is_none()) {
-            Some(token) => Box::pin(rules.bearer(token, operation)).await,
-            None if is_trusted => Ok(Principal::Unnamed),
+            Some(token) => {
+                let (principal, id) = Box::pin(rules.bearer(token, operation)).await?;
+                Ok((principal, Credential { token: Some(id), ..certificate.parts() }.encode()))
+            }
+            None if is_trusted => Ok((Principal::Unnamed, certificate)),
             // An etcd client must not be asked to log in if that cannot help.
             None if api.is_etcd() && !rules.is_guarded() => {
                 self.refusals.log_missing_certificate(connection.address);
@@ -228,18 +239,19 @@ impl HttpApi {
         (!self.gate.rules.is_barred(&name)).then_some(Principal::CommonName(name))
     }
 
-    /// Returns the user of a login token, unless access control is disabled.
+    /// Checks a login token, unless access control is disabled.
     async fn check_login(
         &self,
         on: &Connection,
         token: &str,
         operation: Operation,
-    ) -> Result<Option<Principal>, Refusal> {
+    ) -> Result<Option<login::Login>, Refusal> {
         let now_ms = wall_clock_ms();
         let login = self.gate.rules.login(token, operation, on.time_for(token, now_ms), |it| self.gate.clock_of(it));
-        let Some((user, valid_at_ms)) = login.await? else { return Ok(None) };
-        *on.login.lock() = Some(Login { token: token.to_owned(), valid_at_ms, last_used_ms: now_ms });
-        Ok(Some(Principal::User(user.into())))
+        let Some(login) = login.await? else { return Ok(None) };
+        *on.login.lock() =
+            Some(Login { token: token.to_owned(), valid_at_ms: login.valid_at_ms, last_used_ms: now_ms });
+        Ok(Some(login))
     }
 }
 

@@ -15,7 +15,7 @@
 //! | `dashboard` | the dashboard at `/` |
 //! | `problem` | errors |
 
-mod access;
+pub(super) mod access;
 mod body;
 pub(crate) mod connection;
 mod dashboard;

@@ -45,7 +45,8 @@ pub(super) fn run(dir: Option<&Path>, port: Option<u16>) -> Result<(), Failure> 
     let url = check_loopback(&config).map_err(|error| Failure::new(USAGE, error))?;
     // `admin/env` sets ETCDCTL_ENDPOINTS, and etcdctl refuses a flag that repeats a variable.
     let mut greeting = Some(format!(
-        "raftkv is ready at {url}, without TLS and only for this machine.\n{fate}\n\n\
+        "raftkv is ready at {url}, without TLS and only for this machine.\n\
+         It has no access control, unless you have run `raftkv-cli auth enable`.\n{fate}\n\n\
          Try, in another terminal:\n\n  \
          . {env} && raftkv-cli put greeting hello\n  \
          curl {url}/v1/kv/greeting\n  \

@@ -386,7 +386,10 @@ fn greeting(folder: &Path, nodes: &[NodeProcess]) -> String {
         ));
     }
     if nodes.iter().any(|node| node.config.node.api_plaintext) {
-        text.push_str("\nWith http:// in place of https:// they need no certificates.\n");
+        text.push_str(
+            "\nWith http:// in place of https:// they need no certificates.\n\
+             The cluster has no access control, unless you have run `raftkv-cli auth enable`.\n",
+        );
     }
     text.push_str("\nPress Ctrl-C to stop the demo.\n");
     text

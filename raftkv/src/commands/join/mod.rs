@@ -160,11 +160,16 @@ fn enrol(arguments: &Arguments, invitation: &Invitation) -> Result<(), Failure> 
         }
         anyhow::Error::from(error)
     })?;
-    let EnrolReply { authorities, certificate, api_certificate, configuration, .. } = reply;
+    let EnrolReply { authorities, certificate, api_certificate, configuration, revocation_lists, .. } = reply;
     let configuration = configuration + &api_section(&arguments.api_names) + &comment(invitation);
-    for (name, text) in
-        [("ca.crt", authorities), ("node.crt", certificate), ("api.crt", api_certificate), (FILE_NAME, configuration)]
-    {
+    let files = [
+        ("ca.crt", authorities),
+        ("node.crt", certificate),
+        ("api.crt", api_certificate),
+        (raftkv::provision::REVOCATION_LISTS, revocation_lists),
+        (FILE_NAME, configuration),
+    ];
+    for (name, text) in files.into_iter().filter(|(_, text)| !text.is_empty()) {
         write(dir, name, &text).context("the node has already been added as a learner")?;
     }
     Ok(())

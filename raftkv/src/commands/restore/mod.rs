@@ -4,6 +4,7 @@
 //! `init`, no file appears in the output directory until all files are complete.
 
 mod etcd;
+mod later;
 pub(super) mod new_start;
 mod old_ca;
 mod point_in_time;
@@ -12,17 +13,18 @@ mod source;
 use super::init::{BootstrapArguments, limit_history};
 use super::{Failure, runtime, tell};
 use anyhow::{Context, anyhow};
-use backup::Contents;
+use backup::{Contents, Inherited};
 use etcd::EtcdSource;
 use indicatif::{ProgressBar, ProgressFinish};
 use jiff::Timestamp;
+use later::{LaterBackups, Newest};
 use new_start::NewStartArguments;
 use old_ca::OldCa;
 use pki::NewDirectory;
-use protocol::formats::counted;
+use protocol::formats::{counted, date};
 use raft::{HardState, LogPosition, Membership, NodeId};
 use raftkv::StartError;
-use raftkv::config::{ClusterConfig, RecordedSettings};
+use raftkv::config::{ClusterConfig, Configuration, RecordedSettings};
 use raftkv::provision::ClusterSettings;
 use replica::errors::exit::{UNSAFE, USAGE};
 use source::{Selection, Source};
@@ -68,6 +70,10 @@ pub(crate) struct Arguments {
     /// the future
     #[arg(long)]
     trust_clock: bool,
+    /// For a snapshot of etcd with access control: let a password log in without a client certificate, and let a
+    /// certificate from etcd's CA act as the user that it names, although etcd may have refused either
+    #[arg(long)]
+    allow_unknown: bool,
     #[command(flatten)]
     founding: BootstrapArguments,
     #[command(flatten)]
@@ -110,6 +116,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let RecordedSettings { cluster: settings, retention } = RecordedSettings::from_json(contents.settings.clone())
         .context("the backup contains settings from a newer version of raftkv")?;
     founding.retention = retention;
+    let later = source.later_backups(arguments.selection.identity.as_deref());
+    founding.inherited = inherited(&contents, later.as_ref());
     let old_addresses: Vec<String> = settings.members.iter().map(|member| member.client.clone()).collect();
     founding.cluster = ClusterConfig { id: cluster.clone(), ..settings };
     let record = record(&contents, &source, arguments);
@@ -123,7 +131,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     super::close_new_files();
     let unpacked = directory.unfinished().join(UNPACKED);
     let known = source.known_revision();
-    let contents = source.unpack(&unpacked)?;
+    let (contents, revocations) = unpack(source, later, &unpacked)?;
     let bar = ProgressBar::new_spinner().with_message("checking").with_finish(ProgressFinish::AndClear);
     bar.tick();
     let ids = (old_ca.as_ref().map_or(1, |ca| ca.first_id().0)..).map(NodeId);
@@ -138,12 +146,48 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     finish(directory, out, &record)?;
     drop(bar);
     print_summary(&contents, &cluster, &prepared, arguments);
+    tell(&revocations);
     Ok(())
+}
+
+/// Returns the restrictions of the restored backup, unless a later backup has newer ones.
+fn inherited(contents: &Contents, later: Option<&LaterBackups>) -> Inherited {
+    let own = contents.inherited.clone();
+    let later = later.and_then(LaterBackups::inherited).unwrap_or_default();
+    Inherited {
+        logs_writes: own.logs_writes || later.logs_writes,
+        revocation_lists: if later.revocation_lists.is_empty() { own.revocation_lists } else { later.revocation_lists },
+    }
+}
+
+/// Unpacks the state, and revokes in it what later backups know to be revoked. Returns its description, and a message
+/// about the revocations.
+fn unpack(source: Source<'_>, later: Option<LaterBackups>, folder: &Path) -> Result<(Contents, String), Failure> {
+    let newest = later.map(|later| later.newest(folder)).transpose()?.flatten();
+    let contents = source.unpack(folder)?;
+    let (kept, known_until) = match newest.map(|newest| keep_revocations(&newest, folder)).transpose()?.flatten() {
+        Some((count, until)) => (format!("Kept {} from later backups. ", counted(count as u64, "revocation")), until),
+        None => (String::new(), contents.created.clone()),
+    };
+    let message = format!(
+        "{kept}The backups cannot know what was revoked after {known_until}, so revoke those certificates, tokens and \
+         passwords again. Users and roles are as they were at the restored time."
+    );
+    Ok((contents, message))
+}
+
+/// Returns the number of revocations and the time up to which they are known, unless the restored state is newer.
+fn keep_revocations(newest: &Newest, folder: &Path) -> anyhow::Result<Option<(usize, String)>> {
+    let machine = StateMachine::open_existing(RocksEngine::open(folder, &RocksOptions::SMALL)?)?;
+    if newest.applied < machine.applied().index {
+        return Ok(None);
+    }
+    Ok(Some((machine.keep_revocations(&newest.credentials)?, date(newest.time_ms / 1000))))
 }
 
 /// A snapshot of etcd has no settings, no name and no date, so the cluster is provisioned as by `init`.
 fn from_etcd(arguments: &Arguments) -> Result<(), Failure> {
-    let Arguments { file, selection, ca_dir, trust_clock, founding: options, start } = arguments;
+    let Arguments { file, selection, ca_dir, trust_clock, allow_unknown, founding: options, start } = arguments;
     let BootstrapArguments { dir: out, nodes, .. } = options;
     if *selection != Selection::default() || ca_dir.is_some() || *trust_clock {
         let cause = anyhow!(
@@ -167,7 +211,7 @@ fn from_etcd(arguments: &Arguments) -> Result<(), Failure> {
 
     super::close_new_files();
     let unpacked = directory.unfinished().join(UNPACKED);
-    source.unpack(&unpacked)?;
+    source.unpack(&unpacked, *allow_unknown)?;
     let bar = ProgressBar::new_spinner().with_message("checking").with_finish(ProgressFinish::AndClear);
     bar.tick();
     let ids = (1..).map(NodeId);
@@ -223,15 +267,17 @@ fn finish(directory: NewDirectory, out: &Path, record: &str) -> anyhow::Result<(
 /// Creates the directory `data` in `folder` for the only node of a new cluster.
 pub(super) fn as_single_node(
     (file, secret_key): (&Path, Option<&Path>),
+    allows_unknown: bool,
     start: &NewStartArguments,
     identity: &Identity,
+    config: &Configuration,
     folder: &Path,
 ) -> Result<(), Failure> {
     let unpacked = folder.join(UNPACKED);
     let (known, origin) = if EtcdSource::is_at(file) {
-        (0, unpack_etcd(file, secret_key, &unpacked)?)
+        (0, unpack_etcd(file, secret_key, allows_unknown, &unpacked)?)
     } else {
-        unpack_backup(file, secret_key, identity, &unpacked)?
+        unpack_backup(file, secret_key, config, &unpacked)?
     };
     let prepared = prepare(&unpacked, &identity.cluster, file, start, known, |_| Ok(Membership::new([identity.node])))?;
     write_data(&folder.join("data"), identity, &unpacked, prepared.position)?;
@@ -241,7 +287,12 @@ pub(super) fn as_single_node(
 }
 
 /// Returns a description of the state. The caller has already chosen the cluster's limits.
-fn unpack_etcd(file: &Path, secret_key: Option<&Path>, unpacked: &Path) -> Result<String, Failure> {
+fn unpack_etcd(
+    file: &Path,
+    secret_key: Option<&Path>,
+    allows_unknown: bool,
+    unpacked: &Path,
+) -> Result<String, Failure> {
     if secret_key.is_some() {
         let cause = anyhow!("{} is a snapshot of etcd, which is not encrypted; omit the secret key", file.display());
         return Err(Failure::new(USAGE, cause));
@@ -250,14 +301,14 @@ fn unpack_etcd(file: &Path, secret_key: Option<&Path>, unpacked: &Path) -> Resul
     for (setting, value) in source.raised_limits() {
         tell(&format!("warning: set {} to {} for the data of this snapshot", setting.key(), setting.show(value)));
     }
-    source.unpack(unpacked).map(|()| source.describe())
+    source.unpack(unpacked, allows_unknown).map(|()| source.describe())
 }
 
 /// Returns the highest revision that the old cluster is known to have had, and a description of the state.
 fn unpack_backup(
     file: &Path,
     secret_key: Option<&Path>,
-    identity: &Identity,
+    config: &Configuration,
     unpacked: &Path,
 ) -> Result<(u64, String), Failure> {
     let source = if file.is_dir() {
@@ -265,17 +316,33 @@ fn unpack_backup(
     } else {
         Source::file(file, secret_key)?
     };
-    let cluster = source.contents()?.cluster;
-    if cluster == identity.cluster {
+    let contents = source.contents()?;
+    let cluster = &contents.cluster;
+    if *cluster == config.cluster.id {
         let cause = anyhow!(
             "the backup is from cluster {cluster}, and a restored cluster needs another name and CA; delete the \
              Secrets of the old cluster, and if cert-manager creates them, set certificates.clusterName"
         );
         return Err(Failure::new(USAGE, cause));
     }
+    let later = source.later_backups(secret_key);
+    check_restrictions(&inherited(&contents, later.as_ref()), config)?;
     let known = source.known_revision();
-    let Contents { revision, created, .. } = source.unpack(unpacked)?;
+    let (Contents { revision, created, .. }, revocations) = unpack(source, later, unpacked)?;
+    tell(&revocations);
     Ok((known, format!("{revision} of cluster {cluster}, taken {created}")))
+}
+
+/// A pod takes its configuration from the chart, so it cannot inherit the restrictions.
+fn check_restrictions(inherited: &Inherited, config: &Configuration) -> Result<(), Failure> {
+    let missing = if !inherited.revocation_lists.is_empty() && config.tls.crl.is_none() {
+        "revocation lists; set RAFTKV_TLS_CRL"
+    } else if inherited.logs_writes && !config.access_log.writes {
+        "a log of all writes; set RAFTKV_ACCESS_LOG_WRITES=true"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::new(UNSAFE, anyhow!("the cluster of the backup had {missing} in the chart's values too")))
 }
 
 /// Returns the contents of the file [`RECORD`].
@@ -310,13 +377,12 @@ fn print_summary(contents: &Contents, cluster: &str, prepared: &Prepared, argume
     arguments.founding.print_next_steps(cluster);
     if arguments.ca_dir.is_some() {
         tell(
-            "The CA is the same, so clients keep their files. Access that was withdrawn after the backup is valid again.\n\
+            "The CA is the same, so clients keep their files.\n\
              A watch that has seen later changes ends with a compaction error, and must read its keys again.\n\
              Delete the data of the old members: this cluster rejects them, but clients would still trust them.",
         );
     } else {
         tell("The CA is new, so every client needs a new certificate: raftkv-cli user certificate NAME");
-        tell("Tokens, passwords and roles that were withdrawn after the backup are valid again: raftkv-cli token list");
     }
     if prepared.was_audited {
         tell("Auditing is disabled in the restored cluster. To enable it: raftkv-cli audit enable");
@@ -360,7 +426,7 @@ fn prepare(
     let engine = RocksEngine::open(unpacked, &RocksOptions::SMALL).map_err(StateError::from);
     let machine = engine.and_then(StateMachine::open_existing).map_err(unusable)?;
     let access = machine.access().clone();
-    let is_other_root = |user: &&str| access.is_on() && access.is_root(user) && !access.is_root("admin");
+    let is_other_root = |user: &&str| access.is_on() && access.is_root(user) && !access.is_root(pki::FIRST_USER);
     let other_roots = access.users().map(|(user, _)| user).filter(is_other_root).map(str::to_owned).collect();
     let was_audited = AuditSettings::of(machine.membership()).is_some_and(|audit| audit.is_on());
     let mut start = start.after(machine.applied(), cluster, members_after(machine.membership())?);

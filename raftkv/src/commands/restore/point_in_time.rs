@@ -1,5 +1,6 @@
 //! Restores a state from a destination. It tries each backup that the catalog suggests, and explains a failure.
 
+use super::later::LaterBackups;
 use super::source::Selection;
 use crate::commands::backup::catalog::replay::{Obstacle, Replayed};
 use crate::commands::backup::catalog::{Backup, Catalog, History, Period};
@@ -15,6 +16,7 @@ use protocol::formats::{Zone, date, parse_moment, unix_milliseconds};
 use replica::errors::exit::{CORRUPTION, OTHER, UNSAFE, USAGE};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::SystemTime;
 use storage::state::{ReplayError, RocksEngine, RocksOptions, StateError, StateMachine, Stop};
 
@@ -23,7 +25,7 @@ pub(super) const WITHOUT_CHANGES: &str =
 
 /// A state in a destination, and the backups that may lead to it.
 pub(super) struct PointInTime {
-    destination: Destination,
+    destination: Arc<Destination>,
     /// At least one, best first.
     candidates: Vec<Backup>,
     stop: Stop,
@@ -85,7 +87,26 @@ impl PointInTime {
         let periods = history.periods();
         let has_best = |it: &&History| it.backups.iter().any(|backup| backup.files.name == candidates[0].files.name);
         let history = whole.histories.iter().find(has_best).unwrap_or(history).clone();
-        Ok(PointInTime { destination, candidates, stop, history, periods, known_revision, identity, zone })
+        Ok(PointInTime {
+            destination: destination.into(),
+            candidates,
+            stop,
+            history,
+            periods,
+            known_revision,
+            identity,
+            zone,
+        })
+    }
+
+    pub(super) fn later_backups(&self) -> LaterBackups {
+        LaterBackups {
+            destination: self.destination.clone(),
+            history: self.history.clone(),
+            identity: self.identity.clone(),
+            restored: self.candidates[0].files.name.stem(),
+            is_whole: self.stop == Stop::End && self.candidates[0].is_chain(),
+        }
     }
 
     /// Identifies the point, so that a repeated command can be recognized.

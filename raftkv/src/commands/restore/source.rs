@@ -1,5 +1,6 @@
 //! What a restore reads: a single file, or a destination of `raftkv backup`.
 
+use super::later::LaterBackups;
 use super::point_in_time::{PointInTime, WITHOUT_CHANGES};
 use crate::commands::backup::list;
 use crate::commands::backup::names::Stored;
@@ -84,6 +85,26 @@ impl<'a> Source<'a> {
             }
             Source::Point(point) => point.known_revision,
         }
+    }
+
+    /// Returns the other backups of this history. A single file may have none beside it.
+    pub(super) fn later_backups(&self, identity: Option<&Path>) -> Option<LaterBackups> {
+        let path = match self {
+            Source::File(path, _) => path,
+            Source::Point(point) => return Some(point.later_backups()),
+        };
+        let restored = named(path)?.name.stem();
+        let (destination, catalog) =
+            list::open(&Path::new(".").join(path.with_file_name("")).to_string_lossy(), false).ok()?;
+        let mut histories = catalog.histories.into_iter();
+        let history = histories.find(|it| it.backups.iter().any(|backup| backup.files.name.stem() == restored))?;
+        Some(LaterBackups {
+            destination: destination.into(),
+            history,
+            identity: identity.map(Path::to_owned),
+            restored,
+            is_whole: false,
+        })
     }
 
     /// Creates a directory with the state, and describes that state.

@@ -15,7 +15,7 @@ use protocol::proto::admin::audit_request::Kind;
 use protocol::proto::client::ErrorCode;
 use replica::maintenance::Maintainer;
 use replica::maintenance::audit::{self, WAIT_TIMEOUT, is_sealed, read, read_log, settings, unsealed};
-use replica::serving::access::Requester;
+use replica::serving::access::Permissions;
 use replica::serving::refusal::Refusal;
 use replica::serving::requests::ReadLevel;
 use std::sync::Arc;
@@ -96,9 +96,9 @@ async fn receipt(auditor: &Auditor, ticket: &Ticket, request: wire::Attest) -> R
     // A member may have every receipt, just as it may have a snapshot.
     let is_member =
         matches!(ticket.caller().principal, Principal::Member(_)) && ticket.admitted.would_permit(Operation::SignAudit);
-    let requester = if is_member { Requester::Node } else { ticket.admitted.requester() };
+    let sender = if is_member { Permissions::of_node() } else { ticket.admitted.permissions() };
     let attest_permit = auditor.audit.attesting.acquire().await;
-    let Some(pending) = audit::attest(auditor, requester, request).await? else { return Ok(Bytes::new()) };
+    let Some(pending) = audit::attest(auditor, sender, request).await? else { return Ok(Bytes::new()) };
     drop(attest_permit);
     auditor.audit.checkpoint_requested.notify_one();
     Ok(audit::receipt(auditor, pending).await?.to_string().into())

@@ -1,23 +1,23 @@
-//! The certificates with which clients connect, and the check against the revocations in the state and
-//! in the revocation lists.
+//! The certificates with which clients connect, and the end of the connections whose certificates are no longer
+//! accepted.
 
 use crate::node::access_log::AccessLog;
-use futures_util::future::{BoxFuture, Either, pending, select};
+use futures_util::future::{BoxFuture, FutureExt, pending, select_all};
 use parking_lot::Mutex;
 use pki::revocation::{ASK_FOR_CERTIFICATE, ClientCertificate};
-use pki::revocation_list::Chain;
+use pki::revocation_list::{Chain, RevocationLists};
 use protocol::formats::unix_seconds;
 use protocol::proto::operations as wire;
 use protocol::sharing::Source;
 use replica::consensus::shared_state::SharedState;
 use rustls::pki_types::CertificateDer;
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::sync::Arc;
-use std::time::SystemTime;
-use storage::state::Restrictions;
+use std::time::{Duration, SystemTime};
+use storage::payload::{Certificate, Credential};
+use storage::state::Access;
 use tokio::sync::watch;
-use transport::Revocations;
+use transport::{Revocations, Trust};
 
 /// The number of certificates that a node remembers.
 const SEEN_MAX: usize = 4096;
@@ -29,8 +29,9 @@ const IN_USE_SECONDS: u64 = 600;
 pub(crate) struct ClientCertificates {
     shared: Arc<SharedState>,
     access_log: Arc<AccessLog>,
-    rules: watch::Sender<Rules>,
+    rules: watch::Sender<Arc<Access>>,
     lists: Revocations,
+    trust: Trust,
     /// Each certificate by its ID.
     seen: Mutex<BTreeMap<String, Seen>>,
 }
@@ -44,46 +45,34 @@ struct Seen {
     connections: Arc<()>,
 }
 
-/// The parts of the state that decide whether a certificate is revoked.
-#[derive(Clone)]
-struct Rules {
-    restrictions: Arc<Restrictions>,
-    is_guarded: bool,
-}
-
-impl Rules {
-    fn of(shared: &SharedState) -> Rules {
-        Rules { restrictions: shared.reader().restrictions(), is_guarded: shared.is_guarded() }
-    }
-
-    fn refusal(&self, certificate: &ClientCertificate) -> Option<String> {
-        certificate.refusal(|subject| self.restrictions.revocations.get(subject.as_bytes()).copied(), self.is_guarded)
-    }
-}
-
 impl ClientCertificates {
-    pub(crate) fn new(shared: Arc<SharedState>, access_log: Arc<AccessLog>, lists: Revocations) -> ClientCertificates {
-        ClientCertificates {
-            rules: watch::Sender::new(Rules::of(&shared)),
-            shared,
-            access_log,
-            lists,
-            seen: Mutex::default(),
-        }
+    pub(crate) fn new(
+        shared: Arc<SharedState>,
+        access_log: Arc<AccessLog>,
+        lists: Revocations,
+        trust: Trust,
+    ) -> ClientCertificates {
+        let rules = watch::Sender::new(shared.reader().access());
+        ClientCertificates { rules, shared, access_log, lists, trust, seen: Mutex::default() }
     }
 
     /// Checks the open connections again if the rules have changed. Call it after applying entries.
     pub(crate) fn follow_state(&self) {
-        let now = Rules::of(&self.shared);
+        let now = self.shared.reader().access();
         self.rules.send_if_modified(|rules| {
-            let has_changed =
-                !Arc::ptr_eq(&rules.restrictions, &now.restrictions) || rules.is_guarded != now.is_guarded;
+            let has_changed = !Arc::ptr_eq(rules.revocations(), now.revocations()) || rules.is_on() != now.is_on();
             *rules = now;
-            has_changed && !rules.restrictions.revocations.is_empty()
+            has_changed && !rules.revocations().is_empty()
         });
     }
 
-    /// Records a connection. The returned future ends with a reason once its certificate is revoked.
+    /// Returns the revocation lists that are in effect.
+    pub(crate) fn lists(&self) -> Arc<RevocationLists> {
+        self.lists.lists()
+    }
+
+    /// Records a connection, and attaches its credential to `source`. The returned future ends with a reason once the
+    /// certificate is no longer accepted.
     pub(crate) fn until_revoked(
         &self,
         presented: &[CertificateDer<'_>],
@@ -92,39 +81,36 @@ impl ClientCertificates {
         // A client with a certificate from etcd's CA must stay refused wherever etcd has refused it.
         let is_foreign = || presented.first().is_some_and(|own| pki::Identity::from_certificate(own).is_err());
         let chain = self.lists.chain(presented).map(|chain| if is_foreign() { chain.as_in_etcd() } else { chain });
-        let listed = self.lists.until_listed(chain.clone());
-        // Only a list can revoke the certificate of a node.
-        let Some(certificate) = presented.first().and_then(|own| ClientCertificate::parse(own)) else { return listed };
+        let mut reasons = vec![self.lists.until_listed(chain.clone()), self.trust.until_lost(presented)];
+        // The state cannot revoke the certificate of a node.
+        let Some(certificate) = presented.first().and_then(|own| ClientCertificate::parse(own)) else {
+            return select_all(reasons).map(|(reason, ..)| reason).boxed();
+        };
+        // As in etcd, the connections of its clients outlast their certificates.
+        reasons.extend(certificate.cluster.is_some().then(|| until_expired(certificate.expires).boxed()));
         let connection = self.remember(certificate.clone(), chain);
-        source.attach(certificate.clone());
+        source.attach(credential_of(&certificate).encode());
         let address = source.address();
         let (mut rules, access_log) = (self.rules.subscribe(), self.access_log.clone());
         Box::pin(async move {
             let _connection = connection;
             let in_state = async {
                 loop {
-                    let refusal = rules.borrow_and_update().refusal(&certificate);
-                    if let Some(reason) = refusal {
-                        return reason;
+                    let accepted = rules.borrow_and_update().accepts(None, &credential_of(&certificate));
+                    if let Err(revoked) = accepted {
+                        return revoked.to_string();
                     }
                     if rules.changed().await.is_err() {
                         return pending().await;
                     }
                 }
             };
+            let in_files = select_all(reasons).map(|(reason, ..)| format!("{reason}; {ASK_FOR_CERTIFICATE}"));
             // `tokio::select!` may yield before it polls a branch, but the first poll decides about admission.
-            let reason = match select(listed, pin!(in_state)).await {
-                Either::Left((reason, _)) => format!("{reason}; {ASK_FOR_CERTIFICATE}"),
-                Either::Right((reason, _)) => reason,
-            };
+            let (reason, ..) = select_all([in_files.boxed(), in_state.boxed()]).await;
             access_log.denied(Some(&certificate.user), address, "connect", &reason);
             reason
         })
-    }
-
-    /// Returns the reason if the certificate of an open connection is revoked.
-    pub(crate) fn revocation(&self, source: &Source) -> Option<String> {
-        Rules::of(&self.shared).refusal(source.attachment()?)
     }
 
     pub(crate) fn list(&self) -> wire::ClientCertificates {
@@ -137,7 +123,7 @@ impl ClientCertificates {
             last_connected: *last_connected,
             is_revoked: self.is_revoked(&rules, seen),
         };
-        let revocations = rules.restrictions.revocations.iter();
+        let revocations = rules.revocations().iter();
         wire::ClientCertificates {
             seen: self.seen.lock().values().map(describe).collect(),
             revocations: revocations.map(|(subject, time)| (String::from_utf8_lossy(subject).into(), *time)).collect(),
@@ -162,8 +148,9 @@ impl ClientCertificates {
             .map(|it| wire::ExpiringCertificate { expires: it.expires, user: Some(it.user.clone()) })
     }
 
-    fn is_revoked(&self, rules: &Rules, seen: &Seen) -> bool {
-        rules.refusal(&seen.certificate).or_else(|| self.lists.refusal(seen.chain.as_ref())).is_some()
+    fn is_revoked(&self, rules: &Access, seen: &Seen) -> bool {
+        rules.accepts(None, &credential_of(&seen.certificate)).is_err()
+            || self.lists.refusal(seen.chain.as_ref()).is_some()
     }
 
     fn remember(&self, certificate: ClientCertificate, chain: Option<Chain>) -> Arc<()> {
@@ -181,6 +168,22 @@ impl ClientCertificates {
         );
         connections
     }
+}
+
+fn credential_of(ClientCertificate { id, user, issued, cluster, .. }: &ClientCertificate) -> Credential<'_> {
+    let id = u64::from_str_radix(id, 16).expect("an ID has 16 hexadecimal digits");
+    Credential {
+        certificate: Some(Certificate { id, issued: *issued, is_own: cluster.is_some(), user }),
+        ..Credential::default()
+    }
+}
+
+/// A timer does not follow a step of the wall clock, so this looks at that clock once an hour.
+async fn until_expired(expires: u64) -> String {
+    while let Some(left) = expires.checked_sub(unix_seconds(SystemTime::now())) {
+        tokio::time::sleep(Duration::from_secs((left + 1).min(3600))).await;
+    }
+    "the certificate has expired".to_owned()
 }
 
 /// Automatic renewals usually happen after two thirds of the lifetime, and an operator needs at least a day. A

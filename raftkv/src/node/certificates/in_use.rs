@@ -12,13 +12,13 @@ use rustls::pki_types::pem::PemObject;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
-use transport::{Credentials, HttpsOptions, Revocations, https_config};
+use transport::{Credentials, HttpsOptions, Revocations, Trust, https_config};
 
 /// The validated certificates and keys that a node uses, and the TLS configuration built from them.
 pub(crate) struct InUse {
     pub(super) texts: Texts,
     pub(crate) credentials: Credentials,
-    pub(super) https: Option<Arc<ServerConfig>>,
+    pub(super) https: Option<(Arc<ServerConfig>, Trust)>,
     /// The issuer, if a trusted CA has signed it.
     issuer: Option<Authority>,
     /// The chains of the node's own certificates, if it has revocation lists.

@@ -16,7 +16,6 @@ use crate::config::Configuration;
 use anyhow::{Context, ensure};
 use files::CertificateFiles;
 use parking_lot::Mutex;
-use pki::revocation_list::Sha256Digest;
 use pki::{Algorithm, PkiError, PrivateKey};
 use prost::Message;
 use protocol::formats::unix_seconds;
@@ -28,7 +27,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 use tokio::sync::watch;
-use transport::{Credentials, HttpsOptions};
+use transport::{Credentials, HttpsOptions, Trust};
 
 /// The credentials that the node with this configuration would start with.
 ///
@@ -44,7 +43,7 @@ pub(crate) struct Certificates {
     revocation_file: Option<RevocationFile>,
     /// The credentials that all ports and connections share.
     credentials: Credentials,
-    https: Option<watch::Sender<Arc<ServerConfig>>>,
+    https: Option<(watch::Sender<Arc<ServerConfig>>, Trust)>,
     https_options: HttpsOptions,
     in_use: Mutex<Arc<InUse>>,
     /// Whether the last attempt to reach a member with an issuer has failed.
@@ -82,7 +81,7 @@ impl Certificates {
             files,
             revocation_file,
             credentials: in_use.credentials.clone(),
-            https: in_use.https.clone().map(watch::Sender::new),
+            https: in_use.https.clone().map(|(config, trust)| (watch::Sender::new(config), trust)),
             https_options,
             in_use: Mutex::new(Arc::new(in_use)),
             lacks_signer: AtomicBool::new(false),
@@ -99,16 +98,16 @@ impl Certificates {
 
     /// Returns the TLS configuration of the HTTPS port, if that port is enabled.
     pub(crate) fn https(&self) -> Option<watch::Receiver<Arc<ServerConfig>>> {
-        self.https.as_ref().map(watch::Sender::subscribe)
+        self.https.as_ref().map(|(config, _)| config.subscribe())
+    }
+
+    /// Returns the CAs that the HTTPS port trusts, which include those of the other ports.
+    pub(crate) fn trust_of_clients(&self) -> Trust {
+        self.https.as_ref().map_or(self.credentials.trust(), |(_, trust)| trust).clone()
     }
 
     pub(crate) fn in_use(&self) -> Arc<InUse> {
         self.in_use.lock().clone()
-    }
-
-    /// Returns the SHA-256 of the DER of each revocation list that is in effect.
-    pub(crate) fn revocation_list_digests(&self) -> Vec<Sha256Digest> {
-        self.revocation_file.as_ref().map(RevocationFile::digests).unwrap_or_default()
     }
 
     /// Records why the files on disk cannot be used, or that they can.
@@ -210,8 +209,9 @@ impl Certificates {
 
     fn switch_to(&self, checked: InUse) {
         self.credentials.renew(&checked.credentials);
-        if let Some((port, config)) = self.https.as_ref().zip(checked.https.clone()) {
+        if let Some(((port, trust), (config, new_trust))) = self.https.as_ref().zip(checked.https.clone()) {
             port.send_replace(config);
+            trust.replace(&new_trust);
         }
         tracing::info!(
             expires = protocol::formats::date(self.credentials.expires_unix_seconds()),

@@ -6,7 +6,7 @@
 use super::files::read_bytes;
 use parking_lot::Mutex;
 use pki::CredentialsError;
-use pki::revocation_list::{RevocationLists, Sha256Digest};
+use pki::revocation_list::RevocationLists;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -37,7 +37,7 @@ impl RevocationFile {
             self.lists.send_replace(lists.clone());
             *loaded = hash;
             tracing::info!(
-                lists = self.digests().len(),
+                lists = lists.digests().len(),
                 revoked = lists.revoked_count(),
                 "new revocation lists are in use"
             );
@@ -47,10 +47,6 @@ impl RevocationFile {
 
     pub(super) fn revocations(&self) -> Revocations {
         Revocations::following(self.lists.subscribe())
-    }
-
-    pub(super) fn digests(&self) -> Vec<Sha256Digest> {
-        self.lists.borrow().digests().to_vec()
     }
 }
 

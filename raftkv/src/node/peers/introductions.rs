@@ -9,7 +9,7 @@ use protocol::Verdict;
 use protocol::proto::operations::Settings;
 use protocol::settings::SettingValues;
 use raft::{Changed, NodeId, Term};
-use replica::consensus::driver::Input;
+use replica::consensus::driver::{FileSettings, Input};
 use replica::errors::failure::NodeFailure;
 use replica::startup::incarnation::{Confirmations, Incarnations};
 use std::io;
@@ -73,7 +73,8 @@ impl Introductions for IncarnationChecker {
     fn heard_settings(&self, peer: NodeId, settings: &Settings) {
         let values =
             settings.known().fold(SettingValues::default(), |all, (setting, it)| all.with(setting, it.in_file));
-        self.inbox.push(Input::PeerFile { peer, values: Box::new(values) });
+        let file = FileSettings { values, admits_anonymous: settings.admits_anonymous, ..FileSettings::default() };
+        self.inbox.push(Input::PeerFile { peer, file: Box::new(file) });
     }
 
     fn judged(&self, by: NodeId, verdict: Verdict) {

@@ -110,7 +110,7 @@ impl StateWriter {
         let (machine, shared) = self.state.parts();
         let (began, before) = (Instant::now(), machine.applied().index);
         let format = machine.format();
-        let mut access = machine.access().revision();
+        let mut access = machine.access().clone();
         let (watches, applied, metrics, clients) = (&self.watches, &self.applied, &self.metrics, &self.clients);
         let publish = |machine: &StateMachine, _: &[Entry]| {
             shared.publish(machine);
@@ -119,8 +119,8 @@ impl StateWriter {
             watches.notify();
             applied.notify();
             applied.follow_deletes(&machine.reader());
-            if machine.access().revision() != access {
-                access = machine.access().revision();
+            if !Arc::ptr_eq(machine.access(), &access) {
+                access = machine.access().clone();
                 watches.access_changed();
             }
         };

@@ -8,7 +8,6 @@ use protocol::{CallError, Request, Response};
 use raft::NodeId;
 use replica::gate::forwarding::{Forwarder, outcome_unknown};
 use replica::gate::{CALL_TIMEOUT, RETRY_INTERVAL, Ticket};
-use replica::serving::access::Requester;
 use replica::serving::refusal::Refusal;
 use replica::serving::requests::removed;
 use std::ops::ControlFlow;
@@ -93,7 +92,7 @@ impl Forwarder for OneCall<'_> {
             return Some(removed(node.members.own()).into());
         }
         // Access control was enabled while the request was in progress.
-        (self.ticket.requester() == Requester::Unnamed && self.executor.node.shared.is_guarded())
+        (self.ticket.permissions().is_unnamed() && self.executor.node.shared.is_guarded())
             .then(|| Refusal::new(ErrorCode::Permission, "access control is enabled, and this request names no user"))
     }
 
@@ -104,15 +103,17 @@ impl Forwarder for OneCall<'_> {
     }
 
     async fn send(&self, leader: &LeaderLink, request: &Request, is_repeatable: bool) -> Result<Response, CallError> {
-        let is_guarded = self.executor.node.shared.is_guarded() || matches!(request, Request::AccessChange(_));
-        let user = match self.ticket.requester() {
-            Requester::User(user) => is_guarded.then_some(user),
-            Requester::Unnamed | Requester::Node => None,
+        let sender = self.ticket.permissions();
+        // The user who enables access control needs its name before that.
+        let user = if matches!(request, Request::AccessChange(_)) {
+            sender.user()
+        } else {
+            sender.verified_user(&self.executor.node.shared.reader())
         };
         let caller = self.ticket.caller().source.as_deref().filter(|_| request.is_write());
         let overdue = self.overdue(time_to_apply(request));
-        let on_behalf = (user.is_some() || caller.is_some()).then_some(OnBehalf { user, caller });
-        let call = leader.connection.call(request, on_behalf.as_ref(), overdue);
+        let on_behalf = OnBehalf { user, credential: sender.credential().bytes(), caller };
+        let call = leader.connection.call(request, Some(&on_behalf), overdue);
         let replaced = async {
             let mut role = self.executor.node.role.clone();
             role.wait_for(|changed| changed.and_then(|changed| changed.leader).is_some_and(|now| now != leader.id))

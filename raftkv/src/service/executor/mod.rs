@@ -17,7 +17,7 @@ use raft::{NodeId, Role};
 use replica::cluster::members::Members;
 use replica::gate::{CALL_TIMEOUT, Ticket, forwarding};
 use replica::maintenance::Maintainer;
-use replica::serving::access::Requester;
+use replica::serving::access::Permissions;
 use replica::serving::refusal::Refusal;
 use replica::serving::service::{Answer, Interest, Service};
 use sessions::UserSessions;
@@ -91,9 +91,9 @@ impl Executor {
     }
 
     /// Executes a request of one of this node's own tasks, without forwarding it.
-    pub(crate) async fn call_own(&self, requester: Requester<'_>, request: Request) -> Outcome {
+    pub(crate) async fn call_own(&self, sender: Permissions, request: Request) -> Outcome {
         let (answer, answered) = PendingResponse::new(None);
-        self.service.call(requester, request, answer);
+        self.service.call(sender, request, answer);
         answered.await
     }
 
@@ -101,7 +101,7 @@ impl Executor {
     pub(crate) async fn status_of(&self, member: &wire::Member, wait: Duration) -> Result<wire::StatusReply, String> {
         let request = Request::Status(wire::StatusRequest::default());
         let response = if member.id == self.node.members.own().0 {
-            let own = timeout(wait, self.call_own(Requester::Node, request)).await;
+            let own = timeout(wait, self.call_own(Permissions::of_node(), request)).await;
             own.ok().and_then(Result::ok).ok_or("it reports no status")?
         } else {
             let asked = async {
@@ -189,8 +189,8 @@ impl Maintainer for Executor {
         &self.service
     }
 
-    async fn call_here(&self, requester: Requester<'_>, request: Request) -> Response {
-        self.call_own(requester, request).await.unwrap_or_else(Response::from)
+    async fn call_here(&self, sender: Permissions, request: Request) -> Response {
+        self.call_own(sender, request).await.unwrap_or_else(Response::from)
     }
 
     async fn request(&self, member: &wire::Member, kind: admin::request::Kind) -> Result<Bytes, String> {

@@ -11,7 +11,6 @@ use protocol::proto::client as wire;
 use protocol::session::{Number, Sessions, Standing, WINDOW};
 use protocol::{Request, Response};
 use replica::gate::forwarding::Forwarder;
-use replica::serving::access::Requester;
 use std::collections::HashMap;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
@@ -110,10 +109,9 @@ impl OneCall<'_> {
         &self,
         leader: &LeaderLink,
     ) -> ControlFlow<(), Option<(Numbered, wire::SessionCall)>> {
-        let session = self.executor.sessions.of(match self.ticket.requester() {
-            Requester::User(user) if self.executor.node.shared.is_guarded() => user,
-            Requester::User(_) | Requester::Unnamed | Requester::Node => "",
-        });
+        let sender = self.ticket.permissions();
+        let user = sender.user().filter(|_| self.executor.node.shared.is_guarded());
+        let session = self.executor.sessions.of(user.unwrap_or_default());
         loop {
             if let Some(numbered) = session.take().await {
                 return Continue(Some(numbered));

@@ -22,6 +22,9 @@ impl Ticket {
         if let Some((range, from)) = scan.range.as_mut().zip(request.from.as_ref()) {
             range.start = from.max(prefix).clone();
         }
+        if let Some((range, until)) = scan.range.as_mut().zip(request.until.clone()) {
+            range.end = range.end.take().into_iter().chain([until]).min();
+        }
         let StartedResponse { first: mut piece, mut rest } = self.scan(scan).await?;
         let (began, mut sums) = (Instant::now(), BTreeMap::<Bytes, (u64, u64)>::new());
         let next = loop {

@@ -69,7 +69,7 @@ async fn read_at_once(ticket: &Ticket, request: wire::ScanRequest) -> Result<Opt
     let service = &ticket.gate.executor.service;
     let range = request.range.clone().unwrap_or_default();
     service.check_range(&range).and_then(|()| check_asked(request.revision))?;
-    let sender = service.permissions(ticket.admitted.requester());
+    let sender = ticket.admitted.permissions();
     let state = ticket.gate.node.shared.clone();
     let (began, beginning) = oneshot::channel();
     service.when_readable(ReadLevel::of(request.level(), request.age_ms_max)?, request.revision_min, move |allowed| {
@@ -102,7 +102,7 @@ async fn send_pieces(ticket: &Ticket, request: wire::ScanRequest, sink: &mut imp
         count(bytes);
         return sink.send(whole).await.or_else(cancelled);
     }
-    let sender = service.permissions(ticket.admitted.requester());
+    let sender = ticket.admitted.permissions();
     let budget = is_sorted(&request).then(|| budget_of(node.pressure.clone(), || true));
     let reader = budget.into_iter().fold(node.shared.reader(), |reader, budget| reader.with_budget(budget));
     let keys = request.range.clone().unwrap_or_default();

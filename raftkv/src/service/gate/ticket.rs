@@ -20,7 +20,6 @@ use replica::cluster::members::Members;
 use replica::consensus::driver::DriverStatus;
 use replica::consensus::shared_state::SharedState;
 use replica::gate::{self, RETRY_INTERVAL, Record};
-use replica::serving::access::Permissions;
 use replica::serving::requests::ReadLevel;
 use std::sync::Arc;
 use std::time::Duration;
@@ -104,11 +103,14 @@ impl Ticket {
     }
 
     async fn attempt_control(&self, request: &Control) -> Result<control::Reply, Refusal> {
+        let sender = self.admitted.permissions();
         let Some(leader) = self.gate.executor.other_leader() else {
-            return replica::serving::control::execute(&self.gate.executor.service, request).await;
+            return replica::serving::control::execute(&self.gate.executor.service, &sender, request).await;
         };
-        let user = Some(Permissions::of(self.admitted.requester()).user().unwrap_or_default().to_owned());
-        match self.gate.executor.ask(&leader, &control::Request { kind: Some(request.clone()), user }).await {
+        let user = Some(sender.user().unwrap_or_default().to_owned());
+        let credential = sender.credential().bytes().clone();
+        match self.gate.executor.ask(&leader, &control::Request { kind: Some(request.clone()), user, credential }).await
+        {
             Ok(reply) => Message::decode(reply).map_err(|cause| Refusal::new(ErrorCode::Internal, cause.to_string())),
             Err(AdminError::Node(refused)) => Err(refused.into()),
             Err(AdminError::Broken(cause)) => Err(Refusal::new(ErrorCode::OutcomeUnknown, cause)),
@@ -172,6 +174,10 @@ impl Ticket {
 
     pub(crate) fn members(&self) -> &Members {
         &self.gate.node.members
+    }
+
+    pub(crate) fn inherited(&self) -> backup::Inherited {
+        self.gate.node.inherited()
     }
 
     pub(crate) fn listeners(&self) -> &Listeners {

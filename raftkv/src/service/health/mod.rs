@@ -36,6 +36,8 @@ pub(crate) struct Health {
     node: Arc<LocalNode>,
     /// Whether a start without data is expected of this node, and nothing shows that it has had any.
     started_empty: bool,
+    /// The setting `api.insecure_allow_anonymous`.
+    allows_anonymous: bool,
     commits: Mutex<Commits>,
     /// When the latest backup was stored, in seconds since 1970.
     last_backup: Mutex<Option<u64>>,
@@ -52,6 +54,7 @@ impl Health {
         metrics: Arc<Metrics>,
         data_dir: Arc<dyn Disk>,
         started_empty: bool,
+        allows_anonymous: bool,
     ) -> Health {
         let backup_marker = Marker::new(data_dir, "last-backup");
         // The other members know the time too, so an unreadable file does no harm.
@@ -64,6 +67,7 @@ impl Health {
             metrics,
             node,
             started_empty,
+            allows_anonymous,
             commits: Mutex::default(),
             last_backup: Mutex::new(last_backup),
             backup_marker,

@@ -3,8 +3,9 @@
 use super::Health;
 use crate::clock::wall_clock_ms;
 use crate::service::sharing::usage::LimitUse;
-use protocol::proto::operations::{HistoryLimit, HistoryReach, Peer, Report};
+use protocol::proto::operations::{HistoryLimit, HistoryReach, Peer, Report, Restrictions};
 use raft::{LogIndex, NodeId, PeerProgress, Replication, Role, Term};
+use replica::cluster::migration::login_needs_certificate;
 use replica::consensus::driver::{DriverStatus, Readiness};
 use replica::serving::requests::explain;
 use std::collections::{BTreeMap, VecDeque};
@@ -88,6 +89,7 @@ impl Health {
             now_ms: wall_clock_ms(),
             is_replaying: node.is_replaying(),
             is_new: self.started_empty,
+            restrictions: Some(self.restrictions()),
             disk_wait_ms: milliseconds(vitals.disk_wait()),
             disk_error: disk.error,
             disk_room_bytes: disk.room_bytes,
@@ -135,6 +137,17 @@ impl Health {
             free_inodes: found.free_inodes,
             expiring_certificate: node.clients.first_to_expire(),
         })
+    }
+
+    fn restrictions(&self) -> Restrictions {
+        let lists = self.node.clients.lists();
+        let is_migrated = login_needs_certificate(&self.node.shared.reader().restrictions());
+        Restrictions {
+            revoked_count: lists.revoked_count() as u64,
+            revoked_digest: lists.revoked_digest(),
+            logs_writes: self.node.access_log.has_writes,
+            lifts_login_certificate: is_migrated.then_some(self.allows_anonymous),
+        }
     }
 
     fn history_reach(&self) -> HistoryReach {

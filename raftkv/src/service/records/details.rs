@@ -1,5 +1,6 @@
 //! Describes requests for the access log.
 
+use pki::token::TokenRow;
 use protocol::Request;
 use protocol::formats::key_field;
 use protocol::proto::client as wire;
@@ -9,7 +10,6 @@ use protocol::proto::operations::request::Kind as Operate;
 use protocol::settings::Setting;
 use replica::gate::Intent;
 use serde_json::{Value, json};
-use storage::state::OWN_KEYS;
 use wire::access_change_request::Change;
 
 /// The maximum number of writes that are listed for one branch of a transaction.
@@ -19,7 +19,7 @@ const WRITES_MAX: usize = 128;
 #[expect(clippy::wildcard_enum_match_arm, reason = "the table of operations decides what is logged")]
 pub(super) fn describe(intent: Intent<'_>, has_writes: bool) -> Option<Value> {
     Some(match intent {
-        Intent::Request(Request::Put(put)) if has_writes || is_own(&put.key) => key(&put.key),
+        Intent::Request(Request::Put(put)) if has_writes => key(&put.key),
         Intent::Request(Request::Delete(it)) => range(it.range.as_ref().filter(|it| has_writes || is_notable(it))?),
         Intent::Request(Request::Transaction(it)) => {
             transaction(it.transaction.as_ref().filter(|it| has_writes || has_notable_write(it))?)
@@ -33,6 +33,10 @@ pub(super) fn describe(intent: Intent<'_>, has_writes: bool) -> Option<Value> {
         Intent::Request(Request::AccessChange(request)) => access_change(request.change.as_ref()?),
         Intent::Control(Control::RaiseAlarm(alarm) | Control::DisarmAlarm(alarm)) => json!({ "alarm": alarm.kind }),
         Intent::Control(Control::CopyPassword(password)) => json!({ "name": password.user }),
+        Intent::Control(Control::ChangeRecord(change)) => {
+            let token = change.value.as_ref().and_then(|value| serde_json::from_slice::<TokenRow>(value).ok());
+            json!({ "record": change.name, "name": token.map(|token| token.name) })
+        }
         Intent::Control(Control::Revoke(revocation)) => json!({ "subject": revocation.subject }),
         Intent::Control(Control::ChangeSetting(change)) => {
             let setting = Setting::from_id(change.id);
@@ -58,24 +62,18 @@ fn quota(quota: &Quota) -> Value {
     json!({ "subject": String::from_utf8_lossy(&quota.subject), "limit": quota.kind().name(), "max": quota.max })
 }
 
-/// The cluster's own keys hold tokens and invitations, so their changes are always logged.
-fn is_own(key: &[u8]) -> bool {
-    key.starts_with(OWN_KEYS.start)
-}
-
-/// The delete of a range is always logged too, so that an operator can see who has made a large mistake.
+/// The delete of a range is always logged, so that an operator can see who has made a large mistake.
 fn is_notable(deleted: &wire::KeyRange) -> bool {
-    storage::payload::KeyRange { start: &deleted.start, end: deleted.end.as_deref() }.single_key().is_none_or(is_own)
+    storage::payload::KeyRange { start: &deleted.start, end: deleted.end.as_deref() }.single_key().is_none()
 }
 
 fn has_notable_write(transaction: &wire::Transaction) -> bool {
     use wire::operation::Kind;
     let operations = transaction.success.iter().chain(&transaction.failure);
     operations.filter_map(|operation| operation.kind.as_ref()).any(|kind| match kind {
-        Kind::Put(put) => is_own(&put.key),
         Kind::Delete(delete) => delete.range.as_ref().is_some_and(is_notable),
         Kind::Transaction(inner) => has_notable_write(inner),
-        Kind::Range(_) => false,
+        Kind::Put(_) | Kind::Range(_) => false,
     })
 }
 

@@ -13,12 +13,11 @@ async fn mistakes_are_explained() {
     let traditional = "Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\n";
     fs::write(cluster.path("pkcs8.key"), pem("ENCRYPTED PRIVATE KEY", "")).unwrap();
     fs::write(cluster.path("traditional.key"), pem("EC PRIVATE KEY", traditional)).unwrap();
-    cluster.says("raftkv-cli token create ann --login", 0, "warning: there is no user `ann`");
-    cluster.sh("raftkv-cli role add web; raftkv-cli auth enable --become-root");
+    cluster.says("raftkv-cli auth disable; raftkv-cli token create ann --login", 0, "warning: there is no user `ann`");
+    cluster.sh("raftkv-cli role add web; raftkv-cli auth enable");
     cluster.says("raftkv-cli token create ci", 0, "warning: there is no user `ci`");
     let mut transcript = Transcript::of(&cluster);
     for line in [
-        "user certificate svc_api --ca-dir out/ca --out svc",
         "get color --key pkcs8.key",
         "get color --key traditional.key",
         "role grant web read web/*",

@@ -214,19 +214,6 @@ async fn exporting_for_shells_and_spreadsheets() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_env_export_does_not_bring_back_a_revoked_token() {
-    let cluster = cluster_with(&[("A", "1")]).await;
-    cluster.run("token create ci");
-    let file = cluster.out().join("all.env").display().to_string();
-    cluster.run(&format!("export --format env {file}"));
-    assert_eq!(cluster.sh("raftkv-cli export --format env --prefix .raftkv/ --strip-prefix"), "");
-    cluster.run("del --prefix .raftkv/tokens/");
-    cluster.run(&format!("import {file}"));
-    assert_eq!(cluster.sh("raftkv-cli token list"), "");
-    assert_eq!(fs::read_to_string(file).unwrap(), "A=1\n");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn long_keys_can_be_told_apart_in_80_columns() {
     let cluster = Cluster::start(1).await;
     let long = "a-long-name-".repeat(8);

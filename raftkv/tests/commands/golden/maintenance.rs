@@ -41,6 +41,7 @@ async fn snapshots_and_certificates() {
     for line in ["list", "renew --ca out/ca", "rotate-ca --ca out/ca", "rotate-ca --ca out/ca --finish"] {
         record(&cluster, &mut transcript, &format!("cert {line}"));
     }
+    cluster.run("user add ops --role root");
     let printed = String::from_utf8(run(&cluster, "token create ops --login").stdout).expect("it is text");
     let token = printed.split_whitespace().last().expect("the token comes last");
     transcript.check("cert");

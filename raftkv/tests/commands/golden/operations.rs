@@ -17,6 +17,7 @@ async fn doctor() {
 #[tokio::test(flavor = "multi_thread")]
 async fn revocation() {
     let cluster = Cluster::start(1).await;
+    cluster.run("user add web --role root");
     client_of(&cluster, "web").get("key").await.unwrap();
     let mut transcript = Transcript::of(&cluster);
     for line in cluster.run("cert clients -o json").lines() {

@@ -12,6 +12,7 @@ async fn tokens() {
     };
     let text = |output: &Output| String::from_utf8(output.stdout.clone()).expect("it is text").trim().to_owned();
 
+    cluster.run("user add ci");
     let created = run(&["token", "create", "ci", "--ttl", "30d"]);
     let token = text(&created);
     let id = token.split('_').nth(1).expect("a token has three parts").to_owned();

@@ -34,16 +34,15 @@ async fn call(cluster: &Cluster, path: &str, body: Value) -> Value {
 }
 
 /// Adds users for the keys that begin with `a/`, whose passwords are their names, and enables
-/// access control. The admin gets the role `root`.
+/// access control.
 pub(super) async fn guard(cluster: &Cluster) {
     for (name, kind) in [("reader", "READ"), ("writer", "WRITE"), ("both", "READWRITE")] {
         let perm = json!({"permType": kind, "key": bytes("a/"), "range_end": bytes("a0")});
         call(cluster, "auth/role/add", json!({"name": name})).await;
         call(cluster, "auth/role/grant", json!({"name": name, "perm": perm})).await;
     }
-    for (name, role) in
-        [("reader", "reader"), ("writer", "writer"), ("both", "both"), ("root", "root"), ("admin", "root")]
-    {
+    call(cluster, "auth/user/changepw", json!({"name": "admin", "password": "admin"})).await;
+    for (name, role) in [("reader", "reader"), ("writer", "writer"), ("both", "both"), ("root", "root")] {
         call(cluster, "auth/user/add", json!({"name": name, "password": name})).await;
         call(cluster, "auth/user/grant", json!({"user": name, "role": role})).await;
     }
@@ -112,7 +111,7 @@ fn calls(unique: &str) -> Vec<(&'static str, Value, &'static str)> {
         ("lease/timetolive", json!({"ID": 7}), "rwb-"),
         ("lease/timetolive", json!({"ID": 7, "keys": true}), "----"),
         ("lease/keepalive", json!({"ID": 7}), "----"),
-        ("lease/leases", none.clone(), "----"),
+        ("lease/leases", none.clone(), "rwb-"),
         ("lease/revoke", json!({"ID": 7}), "----"),
         ("lock/lock", json!({"name": bytes(&format!("a/lock-{unique}"))}), "--b-"),
         ("lock/unlock", key, "-wb-"),
@@ -200,7 +199,7 @@ fn with<T>(name: &'static str, token: &str, request: T) -> Request<T> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_user_with_a_password_needs_no_certificate() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_open(1).await;
     let nobody = grpc(&cluster, &cluster.nodes[0], false).await;
     let (mut auth, mut kv) = (AuthClient::new(nobody.clone()), KvClient::new(nobody));
     assert_eq!(refusal(kv.range(get("a/1")).await).0, Code::Unauthenticated);

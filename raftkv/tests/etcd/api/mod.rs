@@ -236,7 +236,11 @@ async fn calls_can_be_made_in_json() {
 async fn health_needs_no_certificate() {
     let mut cluster = Cluster::start(3).await;
     let get = |path: &str| hyper::Request::get(path).body(Body::empty()).unwrap();
-    let answer = request_as_nobody(&cluster, &cluster.nodes[0], get("/health")).await;
+    // The verdict may still be from the moment at which the cluster was created.
+    let answer = eventually("a healthy node", async || {
+        Some(request_as_nobody(&cluster, &cluster.nodes[0], get("/health")).await).filter(|it| it.status != 503)
+    })
+    .await;
     assert_eq!((answer.status.as_u16(), &answer.body[..]), (200, &br#"{"health":"true","reason":""}"#[..]));
     let version = request_as_nobody(&cluster, &cluster.nodes[0], get("/version")).await.json();
     assert!(version["etcdserver"].as_str().unwrap().starts_with("3."), "{version}");

@@ -53,6 +53,7 @@ impl Migrated {
         let text = text.replace("[tls]\n", "[tls]\napi_client_ca = \"etcd-ca.crt\"\n");
         fs::write(folder.join(FILE_NAME), format!("{text}\n[api]\n{api}\n")).unwrap();
         cluster.start_all().await;
+        cluster.disable_access_control().await;
         Migrated { cluster, authority }
     }
 

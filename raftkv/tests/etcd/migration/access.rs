@@ -201,8 +201,22 @@ async fn an_etcd_without_access_control_supplies_no_password_to_a_cluster_that_h
     for line in ["put k v", "user add anybody:secret", "role add root", "user grant-role anybody root"] {
         etcd.run(line);
     }
-    cluster.sh("raftkv-cli auth enable --become-root");
+    cluster.sh("raftkv-cli user add colleague");
     assert_says(&super::plain_etcd::migrate(&cluster, &etcd.endpoint, "").output().unwrap(), 0, &[]);
     let users = cluster.client().users().await.unwrap();
     assert!(users.iter().any(|user| user.name == "anybody" && !user.has_password), "{users:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd: make test-all"]
+async fn a_token_of_an_open_cluster_does_not_become_a_user_of_etcd() {
+    let (etcd, cluster) = (super::plain_etcd::PlainEtcd::start("etcd").await, Cluster::start_open(1).await);
+    for line in ["put k v", "user add root:secret", "user grant-role root root", "auth enable"] {
+        etcd.run(line);
+    }
+    let token = cluster.sh("raftkv-cli token create root");
+    let migrate = || super::plain_etcd::migrate(&cluster, &etcd.endpoint, "--etcd-user root:secret").output().unwrap();
+    assert_says(&migrate(), 8, &["a token for root"]);
+    cluster.run(&format!("token revoke {token}"));
+    assert_says(&migrate(), 0, &[]);
 }

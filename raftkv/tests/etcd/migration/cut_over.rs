@@ -250,23 +250,25 @@ async fn leases_keep_their_latest_time_to_live_and_expire_only_after_etcd_has_st
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd: make test-all"]
-async fn a_key_under_the_reserved_prefix_is_never_copied() {
+async fn no_key_of_etcd_becomes_a_token() {
     let (etcd, cluster) = start("etcd").await;
-    let proxy = etcd.proxy(running(&etcd, &["put .raftkv/tokens/forged root"])).await;
-    assert_says(
-        &output(&mut migrate(&cluster, &proxy, "--cut-over")),
-        8,
-        &["keys under .raftkv/", "accepts writes again"],
-    );
-    assert_says(&output(&mut migrate(&cluster, &etcd.endpoint, "--cut-over")), 8, &["keys under .raftkv/"]);
-    assert_eq!(cluster.client().get(".raftkv/tokens/forged").await.unwrap().kv, None);
-    etcd.run("del .raftkv/tokens/forged");
-    assert_says(&output(&mut migrate(&cluster, &etcd.endpoint, "--cut-over")), 0, &["migrated revision 4"]);
+    let (id, token, row) = pki::token::TokenRow::create("admin".into(), std::time::Duration::from_hours(1));
+    etcd.run(&format!("put .raftkv/tokens/{id} {}", serde_json::to_string(&row).unwrap()));
+
+    let mut held_back = Cluster::provision(1);
+    held_back.nodes[0].set("node", "format_max", 8);
+    held_back.start_all().await;
+    let refused = output(&mut migrate(&held_back, &etcd.endpoint, "--cut-over"));
+    assert!(!refused.status.success() && super::text(&refused).contains("only in format 9"), "{refused:?}");
+
+    assert_says(&output(&mut migrate(&cluster, &etcd.endpoint, "--cut-over")), 0, &["access control is now disabled"]);
+    assert_eq!(cluster.sh("raftkv-cli scan --prefix .raftkv/ --count"), "1");
+    assert!(!crate::security::tokens::can_write(&cluster, &token).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd, old-etcd: make test-all"]
-async fn a_permission_that_is_revoked_just_before_the_fence_is_not_kept() {
+async fn a_permission_or_a_password_that_is_revoked_just_before_the_fence_is_not_kept() {
     for version in ["etcd-3.4", "etcd"] {
         let (etcd, cluster) = start(version).await;
         for line in [
@@ -279,12 +281,13 @@ async fn a_permission_that_is_revoked_just_before_the_fence_is_not_kept() {
             etcd.run(line);
         }
         let options = "--cut-over --etcd-user root:secret --certificate-users ann";
-        let proxy = etcd.proxy(running(&etcd, &["--user root:secret user revoke-role ann root"])).await;
-        assert_says(
-            &output(&mut migrate(&cluster, &proxy, options)),
-            4,
-            &["users or roles have changed", "accepts writes again"],
-        );
+        // Deleting the user and adding it again replaces only its password.
+        let replace = ["--user root:secret user delete ann", "--user root:secret user add ann:new"];
+        for lines in [&["--user root:secret user revoke-role ann root"][..], &replace] {
+            let proxy = etcd.proxy(running(&etcd, lines)).await;
+            let words = ["users, roles or passwords have changed", "accepts writes again"];
+            assert_says(&output(&mut migrate(&cluster, &proxy, options)), 4, &words);
+        }
         assert_says(&output(&mut migrate(&cluster, &etcd.endpoint, options)), 0, &[]);
         assert_eq!(cluster.client().user("ann").await.unwrap().roles, [""; 0]);
     }

@@ -49,6 +49,8 @@ async fn each_listener_has_its_own_scheme_and_every_member_knows_the_advertised_
     set_urls(&mut cluster.nodes[0], "listeners", &urls.each_ref().map(String::as_str));
     set_urls(&mut cluster.nodes[0], "advertise_urls", &["https://kv1.example.com:2379"]);
     cluster.start_all().await;
+    cluster.disable_access_control().await;
+    cluster.settled().await;
     let main = cluster.nodes[0].config.node.listen_api.unwrap().port();
     let statuses = |host| [port, port + 1, port + 2, main].map(|port| plain_status(port, host));
     assert_eq!(statuses("localhost"), ["404", "400", "404", "400"]);
@@ -177,7 +179,7 @@ async fn variables_listeners_and_a_revocation_list_carry_over_and_the_urls_outla
     assert_says(&through_loopback, 8, &["with its scheme in api.listeners_after_migration"]);
     assert!(!text(&through_loopback).contains("insecure_allow_plaintext"), "{}", text(&through_loopback));
     fs::write(both.cluster.path("other.env"), "PATH=/bin\n").unwrap();
-    assert_says(&both.migrate(&secure, "--etcd-config other.env"), 2, &["not a configuration of etcd"]);
+    assert_says(&both.migrate(&secure, "--etcd-config other.env"), 8, &["not an exact source of etcd's settings"]);
 
     // This address is never served, because the migration is refused.
     let everywhere = plain.replace("http://127.0.0.1", "insecure-http://0.0.0.0");

@@ -24,6 +24,10 @@ fn with_etcd(cluster: &Cluster, arguments: &[&str], etcd: &Cluster) -> Command {
     let admin = etcd.out().join("admin");
     let mut command = cluster.cli_at(&cluster.endpoints());
     command.args(arguments).arg(format!("https://{}", etcd.nodes[0].config.node.listen_api.unwrap()));
+    if arguments[0] == "migrate" {
+        // A cluster of raftkv does not show etcd's command line.
+        command.arg("--allow-unknown");
+    }
     command.arg("--etcd-ca").arg(admin.join("ca.crt"));
     command.arg("--etcd-cert").arg(admin.join("client.crt"));
     command.arg("--etcd-key").arg(admin.join("client.key"));
@@ -61,7 +65,7 @@ fn assert_says(output: &Output, code: i32, words: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_time_before_the_migration_is_refused_live_and_by_a_restore() {
-    let (etcd, cluster) = (Cluster::start(1).await, Cluster::start(1).await);
+    let (etcd, cluster) = (Cluster::start_open(1).await, Cluster::start(1).await);
     etcd.sh("raftkv-cli put color red");
     let _follower = cluster.spawn("raftkv backup --follow --to b", "follow.log");
     until_backed_up(&cluster).await;
@@ -75,7 +79,7 @@ async fn a_time_before_the_migration_is_refused_live_and_by_a_restore() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_and_leases_move_over_and_back() {
-    let (etcd, cluster) = (Cluster::start(1).await, Cluster::start(1).await);
+    let (etcd, cluster) = (Cluster::start_open(1).await, Cluster::start_open(1).await);
     let there = etcd.client();
     let lease = there.create_lease(NewLease::new(Duration::from_secs(600)).with_id(4_711)).await.unwrap().id;
     for number in 0..1500_u32 {
@@ -110,17 +114,28 @@ async fn keys_and_leases_move_over_and_back() {
     let pruned = run(&["import", "--prune", "--from-etcd"]);
     assert!(pruned.contains("1 key deleted") && pruned.contains("hold the same"), "{pruned}");
     assert!(run(&["export", "--to-etcd"]).contains("hold the same"));
-    assert_eq!(export(&cluster)[1..], export(&etcd));
+    assert_eq!(export(&cluster), export(&etcd));
+    assert_eq!(cluster.sh("raftkv-cli token list | wc -l"), "1");
 
-    there.put((".raftkv/tokens/forged", "{}")).await.unwrap();
-    let guarded = run(&["import", "--from-etcd"]);
-    assert!(guarded.contains("forged is not copied") && guarded.contains("hold the same"), "{guarded}");
-    assert_eq!(here.get(".raftkv/tokens/forged").await.unwrap().kv, None);
+    // Neither direction may open protected keys to everybody.
+    for (protected, arguments) in [(&cluster, ["export", "--to-etcd"]), (&etcd, ["import", "--from-etcd"])] {
+        protected.sh("raftkv-cli auth enable; raftkv-cli put protected 1");
+        assert_says(
+            &with_etcd(&cluster, &arguments, &etcd).output().unwrap(),
+            8,
+            &["nothing was copied", "--allow-open"],
+        );
+        assert_ne!(export(&cluster), export(&etcd));
+        assert!(run(&[arguments[0], "--allow-open", arguments[1]]).contains("hold the same"));
+        protected.sh("raftkv-cli auth disable");
+        cluster.sh("raftkv-cli del protected");
+        etcd.sh("raftkv-cli del protected");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_follow_until_the_switch() {
-    let (etcd, cluster) = (Cluster::start(1).await, Cluster::start(1).await);
+    let (etcd, cluster) = (Cluster::start_open(1).await, Cluster::start_open(1).await);
     let (there, here) = (etcd.client(), cluster.client());
     there.put(("app/a", "1")).await.unwrap();
     there.put(("other", "1")).await.unwrap();

@@ -74,7 +74,7 @@ async fn odd_permissions_allow_the_same_after_a_restore_and_after_a_migration() 
 
     let migrated = Cluster::start(1).await;
     etcd.run(&format!("--user root:secret snapshot save {}", migrated.path("etcd.db").display()));
-    let restored = migrated.restored("etcd.db", 1).await;
+    let restored = migrated.restored("etcd.db --allow-unknown", 1).await;
     assert_eq!(rights(grpc(&restored, &restored.nodes[0], false).await).await, expected, "after a restore");
 
     let options = "--etcd-user root:secret --cut-over --stop-etcd";

@@ -126,7 +126,7 @@ async fn an_import_outlives_its_token_and_needs_only_its_prefix() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd, openssl: make test-all"]
 async fn a_prefix_migrates_with_its_revisions_but_is_not_left_open_by_accident() {
-    let (etcd, cluster) = (GuardedEtcd::start().await, Cluster::start(1).await);
+    let (etcd, cluster) = (GuardedEtcd::start().await, Cluster::start_open(1).await);
     etcd.put_leased("other/leased", 600);
     let line = "migrate --prefix app/ --etcd-user ann:hers";
     assert_says(&etcd.cli(&cluster, line).output().unwrap(), 8, &["full access", "--allow-open"]);

@@ -71,7 +71,7 @@ fn write_until_refused(client: Client, name: usize) -> JoinHandle<u64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_history_all_metadata_is_kept_and_old_watchers_learn_that_they_must_list_again() {
-    let (etcd, cluster) = (Cluster::start(1).await, Cluster::start(1).await);
+    let (etcd, cluster) = (Cluster::start_open(1).await, Cluster::start(1).await);
     let (there, here) = (etcd.client(), cluster.client());
     for id in [4_711, 4_712] {
         there.create_lease(NewLease::new(Duration::from_secs(600)).with_id(id)).await.unwrap();
@@ -111,7 +111,7 @@ async fn without_history_all_metadata_is_kept_and_old_watchers_learn_that_they_m
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cut_over_under_load_survives_crashes_and_loses_no_acknowledged_write() {
-    let (etcd, mut cluster) = (Cluster::start(1).await, Cluster::start(3).await);
+    let (etcd, mut cluster) = (Cluster::start_open(1).await, Cluster::start(3).await);
     let there = etcd.client();
     let writers: Vec<_> = (0..3).map(|name| write_until_refused(there.clone(), name)).collect();
     let lease = there.create_lease(NewLease::new(Duration::from_secs(2))).await.unwrap().id;
@@ -148,7 +148,7 @@ async fn a_cut_over_under_load_survives_crashes_and_loses_no_acknowledged_write(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_cut_over_can_be_undone_or_finished_and_only_then_is_the_port_taken_over() {
-    let (etcd, mut cluster) = (Cluster::start(1).await, Cluster::provision(1));
+    let (etcd, mut cluster) = (Cluster::start_open(1).await, Cluster::provision(1));
     let address = format!("127.0.0.1:{}", raftkv::launch::ports::free_runs_of_three(1).unwrap()[0]);
     let path = cluster.nodes[0].folder.join(FILE_NAME);
     let api = format!("\n[api]\ninsecure_allow_anonymous = true\nlisten_after_migration = \"{address}\"\n");
@@ -183,7 +183,7 @@ async fn an_interrupted_cut_over_can_be_undone_or_finished_and_only_then_is_the_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_fence_is_lifted_only_after_the_cluster_has_recorded_that_the_attempt_is_abandoned() {
-    let (etcd, cluster) = (Cluster::start(1).await, Cluster::start(1).await);
+    let (etcd, cluster) = (Cluster::start_open(1).await, Cluster::start(1).await);
     etcd.client().put(("k", "v")).await.unwrap();
     // This proxy stops the new cluster when the command tests the fence.
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -221,7 +221,7 @@ async fn the_fence_is_lifted_only_after_the_cluster_has_recorded_that_the_attemp
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_plain_copy_stays_closed_while_programs_write() {
-    let (etcd, cluster) = (Cluster::start(1).await, Cluster::start(1).await);
+    let (etcd, cluster) = (Cluster::start_open(1).await, Cluster::start(1).await);
     let there = etcd.client();
     let writer = write_until_refused(there.clone(), 0);
     // These keys make the command last longer than the pause between two writes.
@@ -237,7 +237,7 @@ async fn a_plain_copy_stays_closed_while_programs_write() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_follower_exits_when_another_command_has_cut_over() {
-    let (etcd, cluster) = (Cluster::start(1).await, Cluster::start(1).await);
+    let (etcd, cluster) = (Cluster::start_open(1).await, Cluster::start(1).await);
     let revision = etcd.client().put(("k", "v")).await.unwrap().revision;
     let mut following = follow(&cluster, &etcd);
     has_reached(&cluster, revision).await;
@@ -248,7 +248,8 @@ async fn an_idle_follower_exits_when_another_command_has_cut_over() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_preflight_check_names_what_does_not_fit_and_changes_nothing() {
-    let (etcd, mut cluster) = (Cluster::start(1).await, Cluster::provision_with(1, &["--value-bytes-max", "2048"]));
+    let (etcd, mut cluster) =
+        (Cluster::start_open(1).await, Cluster::provision_with(1, &["--value-bytes-max", "2048"]));
     cluster.start_all().await;
     etcd.client().put(("large\x1b", vec![0; 2049])).await.unwrap();
     cluster.client().put(("k", "")).await.unwrap();
@@ -263,7 +264,7 @@ async fn the_preflight_check_names_what_does_not_fit_and_changes_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_way_back_keeps_the_order_of_a_queue_and_warns_about_revisions() {
-    let (etcd, cluster) = (Cluster::start(1).await, Cluster::start(1).await);
+    let (etcd, cluster) = (Cluster::start_open(1).await, Cluster::start_open(1).await);
     let here = cluster.client();
     let lease = here.create_lease(NewLease::new(Duration::from_secs(600))).await.unwrap().id;
     let queue: Vec<String> = (0..20).map(|number| format!("lock/{}", number * 7 % 20)).collect();

@@ -53,6 +53,8 @@ async fn keys_history_leases_and_passwords_are_restored() {
     etcd.user("ann", &hash("hers"), "app").user("robot", "", "app").role("app", "o", "p");
     etcd.user("slow", &hash("slow").replace("$04$", "$20$"), "app").row("auth", "authEnabled", [1]);
     let (said, cluster) = restored(&with_snapshot(&etcd), "").await;
+    assert!(said.contains("--allow-unknown") && !can_log_in(&cluster, "ann", "hers").await, "{said}");
+    let (said, cluster) = restored(&with_snapshot(&etcd), "--allow-unknown").await;
     for words in [
         "Restored 4 keys from revision 11 of etcd",
         "continue from 1000000011",
@@ -86,15 +88,11 @@ async fn keys_history_leases_and_passwords_are_restored() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_history_starts_after_a_revision_that_cannot_be_replayed() {
     type Fault = fn(&mut Builder);
-    let faults: [(Fault, &str); 4] = [
+    let faults: [(Fault, &str); 3] = [
         (|etcd| _ = etcd.put(3, "a", "x", 0).delete(3, "a"), "revision 3, because that revision changes a key twice"),
         (
             |etcd| ["a", "b"].iter().for_each(|key| _ = etcd.put(3, key, &"x".repeat(8 << 20), 0)),
             "revision 3, because that revision changes too many keys",
-        ),
-        (
-            |etcd| _ = etcd.put(2, ".raftkv/tokens/x", "x", 0).delete(3, ".raftkv/tokens/x"),
-            "revision 3, because before it, the key .raftkv/tokens/x",
         ),
         (|etcd| _ = etcd.delete(3, "missing"), "revision 6, because revision 3 does not fit"),
     ];
@@ -148,7 +146,6 @@ fn a_snapshot_that_cannot_be_restored_leaves_nothing_behind() {
         (whole[..whole.len() - 32].to_vec(), "", 2, "member/snap/db"),
         (file(|etcd| etcd.change(3, "", vec![0xff])), "", 9, "cannot be decoded"),
         (file(|etcd| etcd.row("meta", "storageVersion", "3.8.0")), "", 2, "etcd 3.8.0"),
-        (file(|etcd| etcd.put(3, ".raftkv/tokens/x", "{}", 0)), "", 1, "where raftkv keeps its tokens"),
         (file(|etcd| etcd.put(3, "key", "x", -5)), "", 1, "negative lease ID"),
         (whole.clone(), "--rev 2", 2, "do not apply"),
         (whole.clone(), "--ca-dir out/ca", 2, "do not apply"),
@@ -230,7 +227,7 @@ async fn a_snapshot_of_each_version_is_restored_with_its_passwords() {
     for version in VERSIONS {
         let (etcd, place) = (guarded(version).await, Cluster::provision(1));
         etcd.run(&format!("--user root:secret snapshot save {}", place.path("etcd.db").display()));
-        let (said, cluster) = restored(&place, "").await;
+        let (said, cluster) = restored(&place, "--allow-unknown").await;
         assert!(said.contains("1 key from revision 2") && !said.contains("warning"), "{version}: {said}");
         assert_eq!(cluster.sh("raftkv-cli get key"), "value");
         assert!(can_log_in(&cluster, "ann", "hers").await && !can_log_in(&cluster, "ann", "his").await, "{version}");

@@ -11,6 +11,7 @@ use protocol::proto::admin::audit_request::Kind as Audit;
 use protocol::proto::admin::request::Kind as Admin;
 use protocol::proto::client::access_change_request::Change;
 use protocol::proto::client::access_show_request::What;
+use protocol::proto::control::RecordChange;
 use protocol::proto::control::cut_over::Kind as CutOver;
 use protocol::proto::control::request::Kind as Control;
 use protocol::proto::control::step::Kind as Step;
@@ -232,12 +233,16 @@ fn requests(operation: Operation) -> Requests {
         Operation::ShowControl => send
             .control(Control::Settings(default()))
             .control(Control::Show(default()))
+            .control(Control::ListRecords(String::new()))
             .control(Control::ShowNotes(default())),
         Operation::RaiseAlarm => send.control(Control::RaiseAlarm(ALARM)).alarm("ACTIVATE"),
         Operation::DisarmAlarm => send.control(Control::DisarmAlarm(ALARM)).alarm("DEACTIVATE"),
         Operation::RevokeCertificates => {
             send.control(Control::Revoke(control::Revocation { subject: format!("user/{ABSENT}"), time: 1 }))
         }
+        Operation::CreateToken => send.record(RecordChange::write(format!("tokens/{ABSENT}"), "{}", None)),
+        Operation::RevokeToken => send.record(RecordChange::removal(format!("tokens/{ABSENT}"))),
+        Operation::RecordMemberChange => send.record(RecordChange::removal(format!("promotions/{ABSENT}"))),
         Operation::SetSetting => send.control(change_setting(Some(Setting::LeasesMax.default_value()))),
         Operation::UnsetSetting => send.control(change_setting(None)),
         Operation::SetPriority => {
@@ -391,6 +396,10 @@ impl Requests {
 
     fn control(self, kind: Control) -> Self {
         self.native(&name_of(&kind), native::Message::Control(kind))
+    }
+
+    fn record(self, change: RecordChange) -> Self {
+        self.control(Control::ChangeRecord(change))
     }
 
     fn step(self, kind: Step) -> Self {

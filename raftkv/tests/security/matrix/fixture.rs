@@ -122,7 +122,6 @@ impl Fixture {
             let format = node.config.node.format_max;
             eventually("the newest format", async || node.status().await.filter(|it| it.format >= format)).await;
         }
-        run(&cluster, "auth enable --become-root");
         run(&cluster, "user add root --role root");
         run(&cluster, &format!("user add {USER}"));
         let tokens = Caller::ALL.map(|caller| create_token(&cluster, caller));
@@ -161,7 +160,8 @@ impl Fixture {
             Operation::DisableAccess => self.change_access(Change::Enable(wire::AccessEnable::default())).await,
             Operation::EnableAudit => drop(run(&self.cluster, "audit disable")),
             Operation::RaiseAlarm => {
-                let request = control::Request { kind: Some(control::request::Kind::DisarmAlarm(ALARM)), user: None };
+                let request =
+                    control::Request { kind: Some(control::request::Kind::DisarmAlarm(ALARM)), ..Default::default() };
                 self.leader().await.maintain(&request).await.unwrap();
             }
             _ => return,
@@ -195,6 +195,25 @@ impl Fixture {
             await_no_leader(&cluster.nodes[condition.position()]).await;
         }
         cut_off.await;
+    }
+
+    /// Revokes the certificate of root and the metrics token.
+    pub(super) fn revoke(&self) {
+        let leader = self.node(Condition::Leader).client_address();
+        run(&self.cluster, &format!("--endpoints {leader} cert revoke --user root"));
+        run(&self.cluster, &format!("--endpoints {leader} token revoke {}", self.token(Caller::Metrics)));
+    }
+
+    /// Replaces n4 with n5.
+    pub(super) async fn replace_member(&mut self) {
+        let cluster = &mut self.cluster;
+        cluster.nodes[Condition::Wiped.position()].kill();
+        run(cluster, "member remove n4");
+        run(cluster, &format!("member add n5 {} --ca-dir out/ca --out out/n5", address_options()));
+        cluster.nodes.push(TestNode::at("n5", cluster.out().join("n5")));
+        let new = &mut cluster.nodes[Condition::Joining.position()];
+        start(new);
+        eventually("n5 to have a leader", async || new.status().await.filter(|it| it.leader.is_some())).await;
     }
 
     pub(super) async fn assert_no_leader(&mut self) {
@@ -283,7 +302,7 @@ async fn pin_leader(cluster: &mut Cluster) {
 
 async fn set_election_timeout(cluster: &Cluster, timeout_ms: Option<u64>) {
     let change = control::SettingChange { id: Setting::ElectionTimeout.id(), value: timeout_ms };
-    let request = control::Request { kind: Some(control::request::Kind::ChangeSetting(change)), user: None };
+    let request = control::Request { kind: Some(control::request::Kind::ChangeSetting(change)), ..Default::default() };
     eventually("the leader to change the election timeout", async || {
         for node in 0..cluster.nodes.len() {
             if cluster.connection(node).await.maintain(&request).await.is_ok() {

@@ -7,6 +7,7 @@
 //! | `fixture` | the cluster, and how its nodes get into their conditions |
 //! | `native`, `web` | sending a request over QUIC or HTTP |
 //! | `outcome` | the classes of responses |
+//! | `revoked` | callers who were just revoked, at nodes that lag or have replaced another |
 //! | `expected` | reading `expected.txt` |
 //!
 //! To compare two versions word for word, set `MATRIX_SERVER` to the path of a server program, and
@@ -17,6 +18,7 @@ mod expected;
 mod fixture;
 mod native;
 mod outcome;
+mod revoked;
 mod web;
 
 use crate::common::eventually;

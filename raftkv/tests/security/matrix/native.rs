@@ -61,7 +61,9 @@ impl<'a> NativeClient<'a> {
             Message::Watch(request) => watch(connection, request).await,
             Message::Admin(kind) => send_admin(connection, kind.clone()).await.map(drop),
             Message::Control(kind) => {
-                maintain(connection, &control::Request { kind: Some(kind.clone()), user: None }).await.map(drop)
+                maintain(connection, &control::Request { kind: Some(kind.clone()), ..Default::default() })
+                    .await
+                    .map(drop)
             }
             Message::Operations(kind) => send_operations(connection, kind).await,
             Message::SignedOrder => self.order(connection).await,

@@ -3,7 +3,7 @@
 use super::fixture::{Caller, Fixture};
 use super::outcome::Outcome;
 use crate::common::TestNode;
-use crate::common::https::{http2_with, url};
+use crate::common::https::{try_http2, url};
 use anyhow::{Context, Result};
 use axum::body::Body;
 use bytes::{Buf, Bytes, BytesMut};
@@ -50,12 +50,13 @@ pub(super) struct WebClient<'a> {
     fixture: &'a Fixture,
     node: &'a TestNode,
     caller: Caller,
-    sender: http2::SendRequest<Body>,
+    /// A node may close the connection of a revoked certificate at once.
+    sender: Option<http2::SendRequest<Body>>,
 }
 
 impl<'a> WebClient<'a> {
     pub(super) async fn connect(fixture: &'a Fixture, node: &'a TestNode, caller: Caller) -> WebClient<'a> {
-        let sender = http2_with(&fixture.cluster, node, fixture.certificate(caller).as_deref()).await;
+        let sender = try_http2(&fixture.cluster, node, fixture.certificate(caller).as_deref()).await;
         WebClient { fixture, node, caller, sender }
     }
 
@@ -82,7 +83,7 @@ impl<'a> WebClient<'a> {
         if self.caller == Caller::Metrics {
             request = request.header("authorization", format!("Bearer {}", self.fixture.token(self.caller)));
         }
-        Ok(self.sender.clone().send_request(request.body(body)?).await?)
+        Ok(self.sender.clone().context("the node has closed the connection")?.send_request(request.body(body)?).await?)
     }
 
     async fn http(&self, line: &str, body: &'static str) -> Result<Outcome> {

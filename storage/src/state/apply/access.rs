@@ -6,13 +6,13 @@
 //! check. The cache is not replicated, so it must never change an outcome: a lease forgets its user
 //! whenever anybody else attaches a key to it, with whichever command.
 
-use super::super::engine::{Batch, Engine, Table};
+use super::super::engine::Engine;
 use super::super::outcome::Outcome;
 use super::Run;
 use super::change::Stop;
-use crate::payload::{AccessChange, Command, EndedCredentials};
+use crate::payload::{AccessChange, BatchItem, Command, EndedCredentials};
 use crate::state::error::StateError;
-use crate::state::tables::access::{Access, Right, named_leases};
+use crate::state::tables::access::{Access, Denied, OWN_KEYS, Right, named_leases};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,6 +34,11 @@ impl AccessControl {
         AccessControl { current: Arc::new(access), writers: BTreeMap::new() }
     }
 
+    /// Switches to the format in which no keys are reserved.
+    pub(super) fn begin_records(&mut self) {
+        Arc::make_mut(&mut self.current).has_records = true;
+    }
+
     /// Records that a key was attached to a lease by this user, who may write that key.
     pub(super) fn key_attached(&mut self, lease: u64, user: Option<&str>) {
         if self.writers.get(&lease).is_some_and(|writer| Some(writer.as_str()) != user) {
@@ -43,31 +48,18 @@ impl AccessControl {
 }
 
 impl<'a, E: Engine> Run<'a, E> {
-    /// Returns the user whose permissions must be checked for a command. Fails with the command's
-    /// outcome if the command needs a user and names none.
-    pub(super) fn user_of(&self, user: Option<&'a str>, command: &Command<'a>) -> Result<Option<&'a str>, Outcome> {
+    /// Returns the user whose permissions must be checked for a command. Fails with the command's outcome if its
+    /// sender is not accepted. This precedes the session, so that a revoked credential gets no stored response.
+    pub(super) fn user_of(&self, item: &BatchItem<'a>) -> Result<Option<&'a str>, Outcome> {
+        let user = item.user;
+        self.access.current.accepts_command(user, item.credential.map(|_| item.credential()))?;
         if !self.access.current.is_on() {
             return Ok(None);
         }
-        match command {
-            // The leader proposes these commands on its own behalf.
-            Command::RaiseFormat { .. } | Command::Expire { .. } | Command::Compact { .. } => Ok(user),
-            Command::SetAlarm { .. }
-            | Command::RevokeCertificates { .. }
-            | Command::Migrate(_)
-            | Command::ReplaceSettings(_)
-            | Command::History(_) => Ok(None),
-            Command::Put(_)
-            | Command::DeleteRange { .. }
-            | Command::Transaction { .. }
-            | Command::GrantLease { .. }
-            | Command::KeepLeaseAlive { .. }
-            | Command::RevokeLease { .. }
-            | Command::OpenSession { .. }
-            | Command::CloseSession { .. }
-            | Command::ChangeAccess(_)
-            | Command::DeleteUser { .. } => user.map(Some).ok_or(Outcome::UserMissing),
-        }
+        // The leader proposes these commands on its own behalf too.
+        let may_be_own = item.command.is_control()
+            || matches!(item.command, Command::RaiseFormat { .. } | Command::Expire { .. } | Command::Compact { .. });
+        if user.is_some() || (may_be_own && item.credential.is_none()) { Ok(user) } else { Err(Outcome::UserMissing) }
     }
 
     /// Checks whether the user has permission to run the command.
@@ -87,8 +79,14 @@ impl<'a, E: Engine> Run<'a, E> {
         if has_keys && self.access.writers.get(&id).is_none_or(|writer| writer != user) {
             let keys = self.leases.keys(self.engine, id)?;
             self.add_rows_read(keys.len() as u64);
-            for key in keys {
-                access.may_use(user, Right::Write, &key).map_err(Outcome::Denied)?;
+            if let Err(denied) = keys.iter().try_for_each(|key| access.may_use(user, Right::Write, key)) {
+                let hides_key = self.writer.rules.hides_keys_of_leases;
+                return Err(Outcome::Denied(if hides_key {
+                    Denied::Lease { user: user.to_owned(), id }
+                } else {
+                    denied
+                })
+                .into());
             }
         }
         if self.access.writers.len() >= WRITERS_MAX {
@@ -114,10 +112,7 @@ impl<'a, E: Engine> Run<'a, E> {
         let (access, writer) = (Arc::make_mut(&mut self.access.current), &mut self.writer);
         access.change(change, |key, row| match row {
             Some(row) => writer.meta(key, row),
-            None => {
-                writer.hash_meta_removed(key);
-                writer.batch.delete(Table::Meta, key);
-            }
+            None => writer.remove_meta(key),
         });
         self.access.writers.clear();
         Ok(Outcome::AccessChanged { revision: access.revision() })
@@ -128,8 +123,11 @@ impl<'a, E: Engine> Run<'a, E> {
         if let Some((subject, time)) = credentials.revocation {
             self.revoke_certificates(subject, time);
         }
-        // A migration must keep the revisions of etcd, and no token can be created while it lasts.
-        if !self.restrictions.is_migrating() {
+        if self.writer.rules.has_records {
+            let names = credentials.token_keys.iter().filter_map(|key| key.strip_prefix(OWN_KEYS.start));
+            names.for_each(|name| self.remove_record(name));
+        } else if !self.restrictions.is_migrating() {
+            // A migration must keep the revisions of etcd, and no key with a token can be written while it lasts.
             for key in &credentials.token_keys {
                 self.load_named(key)?;
                 self.stage_delete(Cow::Borrowed(key), false)?;

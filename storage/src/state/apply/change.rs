@@ -14,6 +14,7 @@ use super::super::error::{CorruptRow, StateError};
 use super::super::outcome::Outcome;
 use super::Run;
 use super::overlay::{Slot, SlotValue, moved_keys};
+use crate::format::Rules;
 use crate::payload::{LeaseBinding, Put};
 use crate::state::tables::layout::{KeyValue, RecordHeader};
 use crate::state::tables::meta;
@@ -35,8 +36,9 @@ impl Change<'_> {
         (lease(&self.old), lease(&self.new))
     }
 
-    fn growth(&self) -> (&[u8], Size) {
-        let size = |slot: &Option<Slot<'_>>| Size::of(&self.key, slot.as_ref().map(Slot::value_bytes));
+    fn growth(&self, rules: Rules) -> (&[u8], Size) {
+        let size =
+            |slot: &Option<Slot<'_>>| Size::of(&self.key, slot.as_ref().map(Slot::value_bytes), !rules.has_records);
         (&self.key, size(&self.new) - size(&self.old))
     }
 }
@@ -144,13 +146,20 @@ impl<'a, E: Engine> Run<'a, E> {
         if self.settings.quotas.is_empty() {
             return Ok(());
         }
-        Ok(self.usage.lock().prefixes.check(&self.settings.quotas, self.changes.iter().map(Change::growth))?)
+        Ok(self
+            .usage
+            .lock()
+            .prefixes
+            .check(&self.settings.quotas, self.changes.iter().map(|it| it.growth(self.writer.rules)))?)
     }
 
     fn count_for_quotas(&self) {
         if !self.settings.quotas.is_empty() {
             let prefixes = &mut self.usage.lock().prefixes;
-            self.changes.iter().map(Change::growth).for_each(|(key, growth)| prefixes.add(key, growth));
+            self.changes
+                .iter()
+                .map(|it| it.growth(self.writer.rules))
+                .for_each(|(key, growth)| prefixes.add(key, growth));
         }
     }
 

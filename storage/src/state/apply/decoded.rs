@@ -94,7 +94,8 @@ impl<'a> DecodedRun<'a> {
                 | Command::RevokeCertificates { .. }
                 | Command::Migrate(_)
                 | Command::ReplaceSettings(_)
-                | Command::History(_) => {}
+                | Command::History(_)
+                | Command::ChangeRecord(_) => {}
             }
         }
         keys.sort_unstable();

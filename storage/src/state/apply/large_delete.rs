@@ -60,7 +60,8 @@ impl<E: Engine> Run<'_, E> {
             writer.delete_ahead(&mut ahead, pair, progress.revision, *count);
             *count += 1;
             if !settings.quotas.is_empty() {
-                usage.lock().prefixes.add(pair.key, Size::default() - Size::of(pair.key, Some(pair.value.len())));
+                let size = Size::of(pair.key, Some(pair.value.len()), !writer.rules.has_records);
+                usage.lock().prefixes.add(pair.key, Size::default() - size);
             }
             if pair.header.lease != 0 {
                 leases.unbind(pair.header.lease);

@@ -15,7 +15,7 @@
 //! | `change` | staging, committing and rolling back changes to keys |
 //! | `rows` | writing rows to the batch and to the hash |
 //! | `access` | permission checks, and changes to users and roles |
-//! | `control` | alarms, revocations of certificates, settings, and the times of revisions |
+//! | `control` | alarms, revocations of certificates, records, settings, and the times of revisions |
 //! | `migration`, `cut_over` | the steps of a migration from etcd |
 //! | `large_delete` | deleting a range that is too large for the overlay |
 //! | `data`, `transaction`, `range`, `leases`, `sessions` | the commands |
@@ -386,13 +386,13 @@ impl<'a, E: Engine> Run<'a, E> {
     }
 
     fn item(&mut self, item: &Result<BatchItem<'a>, InvalidCommand>) -> Result<Outcome, StateError> {
-        let BatchItem { session, user, owner, command } = match item {
+        let item @ BatchItem { session, owner, command, .. } = match item {
             Ok(item) => item,
             Err(reason) => return Ok(Outcome::Invalid { reason: *reason }),
         };
-        self.user = match self.user_of(*user, command) {
+        self.user = match self.user_of(item) {
             Ok(user) => user,
-            Err(missing) => return Ok(missing),
+            Err(refused) => return Ok(refused),
         };
         match session {
             Some(call) => self.call(*call, owner.as_deref(), command),
@@ -425,7 +425,7 @@ impl<'a, E: Engine> Run<'a, E> {
         match command {
             Command::Put(put) => self.put(put),
             Command::DeleteRange { range, limits, previous } => self.delete(*range, *limits, *previous),
-            Command::RaiseFormat { to } => Ok(self.raise_format(*to)),
+            Command::RaiseFormat { to } => Ok(self.raise_format(*to)?),
             Command::Transaction { transaction, limits } => self.transaction(transaction, *limits),
             Command::GrantLease { id, ttl_ms, limits } => self.grant_lease(*id, *ttl_ms, *limits, owner),
             Command::KeepLeaseAlive { id } => self.keep_lease_alive(*id),
@@ -443,19 +443,23 @@ impl<'a, E: Engine> Run<'a, E> {
             Command::DeleteUser { change, credentials } => Ok(self.change_access(change, Some(credentials))?),
             Command::SetAlarm { alarm, is_active } => Ok(self.set_alarm(*alarm, *is_active)),
             Command::RevokeCertificates { subject, time } => Ok(self.revoke_certificates(subject, *time)),
+            Command::ChangeRecord(change) => Ok(self.change_record(change)),
             Command::Migrate(command) => self.migrate(command).map(|()| Outcome::Migrated),
             Command::ReplaceSettings(settings) => Ok(self.replace_settings(settings)?),
         }
     }
 
-    fn raise_format(&mut self, to: u32) -> Outcome {
+    fn raise_format(&mut self, to: u32) -> Result<Outcome, StateError> {
         // The format rises one step at a time. A leader that missed an earlier raise may ask for it
         // again.
         if to == self.cluster_meta.format + 1 {
+            if Rules::of(to).has_records && !self.writer.rules.has_records {
+                self.move_records()?;
+            }
             self.cluster_meta.format = to;
             self.writer.rules = Rules::of(to);
             self.writer.meta(meta::FORMAT, &to.to_be_bytes());
         }
-        Outcome::FormatRaised { format: self.cluster_meta.format }
+        Ok(Outcome::FormatRaised { format: self.cluster_meta.format })
     }
 }

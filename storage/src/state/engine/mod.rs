@@ -49,9 +49,6 @@ impl Table {
 
 /// An ordered key-value engine with one writer and any number of readers.
 pub trait Engine: Send + Sync + 'static {
-    /// The newest format that a state in this engine may have. The simulator sets it to rehearse the next upgrade.
-    const FORMAT_MAX: u32 = crate::format::STATE_FORMAT;
-
     /// A consistent view of all tables.
     type Snapshot<'a>: Snapshot
     where

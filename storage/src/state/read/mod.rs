@@ -9,6 +9,7 @@ pub(crate) mod history_size;
 pub(crate) mod pin;
 pub(crate) mod reader;
 mod recent;
+mod records;
 pub(crate) mod scan;
 pub(crate) mod timeline;
 pub(crate) mod walk;

@@ -20,6 +20,7 @@ use super::handover::Handover;
 use super::pin::Pins;
 use super::scan::{Scan, ScanOptions};
 use super::walk;
+use crate::format::STATE_FORMAT_OLDEST;
 use crate::payload::{KeyRange, RangeRead, SessionCall, SortBy};
 use crate::state::engine::rocks::{RocksEngine, RocksOptions, RocksStatistics};
 use crate::state::engine::{Cursor, Engine, EngineError, Snapshot, Table};
@@ -44,7 +45,7 @@ use parking_lot::{Mutex, RwLock};
 use raft::{LogIndex, LogPosition};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use xxhash_rust::xxh3::Xxh3;
 
 /// Reads a state machine. Clones are cheap and may be used on any thread.
@@ -71,6 +72,7 @@ struct Shared<E> {
     thresholds: RwLock<Thresholds>,
     /// The cluster's time in milliseconds since 1970.
     time_ms: AtomicU64,
+    format: AtomicU32,
     /// Whether access control is on.
     is_guarded: AtomicBool,
     access: RwLock<Arc<Access>>,
@@ -118,6 +120,7 @@ impl<E: Engine> StateReader<E> {
                 is_deleting_many: AtomicBool::new(false),
                 thresholds: RwLock::default(),
                 time_ms,
+                format: AtomicU32::new(cluster_meta.format),
                 is_guarded,
                 access,
                 restrictions: RwLock::default(),
@@ -197,6 +200,17 @@ impl<E: Engine> StateReader<E> {
 
     pub(crate) fn publish_time(&self, time_ms: u64) {
         self.shared.time_ms.fetch_max(time_ms, Ordering::AcqRel);
+    }
+
+    pub(crate) fn publish_format(&self, format: u32) {
+        self.shared.format.store(format, Ordering::Release);
+    }
+
+    /// Whether the state belongs to a new cluster: no command has raised its format or written a key. Such a state does
+    /// not tell yet whether the cluster has access control.
+    #[must_use]
+    pub fn is_new(&self) -> bool {
+        self.shared.format.load(Ordering::Acquire) == STATE_FORMAT_OLDEST && self.revision() == Progress::EMPTY.revision
     }
 
     /// Publishes users and roles. Called before the rows are written, so that a reader who sees

@@ -10,9 +10,10 @@ pub(crate) mod replay;
 use super::audit::Audit;
 use super::engine::rocks::{RocksEngine, RocksOptions};
 use super::engine::{Batch, Cursor, Engine, Snapshot, Table};
-use super::error::StateError;
+use super::error::{ReadError, StateError};
 use super::machine::StateMachine;
 use super::read::reader::{StateReader, progress};
+use super::tables::access::KnownCredentials;
 use super::tables::meta::{self, Progress};
 use super::tables::restrictions::past::PAST;
 use super::tables::{access, layout, lease, session};
@@ -95,6 +96,18 @@ pub struct NewStart {
 }
 
 impl<E: Engine> StateMachine<E> {
+    /// Durably revokes the credentials that a `later` state of the same history has revoked. Returns their number. Only
+    /// [`start_anew`](StateMachine::start_anew) may follow, because no log has this change.
+    pub fn keep_revocations(&self, later: &KnownCredentials) -> Result<usize, ReadError> {
+        let reader = self.reader();
+        let engine = reader.engine();
+        let mut batch = engine.batch(1024);
+        let count = reader.known_credentials()?.keep_revocations(later, |key, row| batch.put(Table::Meta, key, row));
+        engine.write(batch)?;
+        engine.flush(true)?;
+        Ok(count)
+    }
+
     /// Writes a new start, atomically and durably. Every lease is renewed for its full time to
     /// live. Returns the new revision.
     ///

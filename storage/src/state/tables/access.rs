@@ -1,4 +1,4 @@
-//! Access control: users, their roles, and what each role allows.
+//! Access control: users, their roles, what each role allows, and which credentials are still valid.
 //!
 //! All users and roles are held in memory. That copy is shared with the readers, and is replaced at
 //! each change. A command that changes users or roles also writes their rows in `meta`:
@@ -14,29 +14,38 @@
 //!
 //! The role [`ROOT`] allows everything, regardless of its row, and exists even without a row. Other
 //! roles allow reading or writing ranges of keys. A range is allowed if the user's roles, taken
-//! together, cover the whole range. Only `root` may write keys under [`OWN_KEYS`]: the hashes of
-//! the HTTP API's tokens are stored there, and anyone who can write such a hash can impersonate any
-//! user.
+//! together, cover the whole range. Before format 9, only `root` may write keys under [`OWN_KEYS`]: the
+//! hashes of tokens are stored there, and anyone who can write such a hash can impersonate any user.
 //!
 //! The rules are the same as in etcd. Compares, conditions and previous values count as reads. A
 //! transaction needs the permissions for all its parts, on both branches. To revoke a lease, a user
 //! must be able to write all keys of the lease.
 
+pub(crate) mod records;
+mod revocations;
+
+pub use revocations::{KnownCredentials, Revoked};
+
 use super::layout::LayoutError;
 use super::meta::{self, take_u64};
+use super::restrictions::load_rows;
+use crate::format::Rules;
 use crate::payload::{
-    AccessChange, AccessRow, Command, KeyRange, LeaseBinding, Operation, Permission, Put, Role, Transaction, User,
+    AccessChange, AccessRow, Command, EncodedCommand, EncodedCredential, KeyRange, LeaseBinding, Operation, Permission,
+    Put, Role, Transaction, User,
 };
 use crate::state::engine::{Cursor, Engine, Snapshot, Table};
 use crate::state::error::{CorruptRow, StateError};
 use bytes::Bytes;
+use records::Record;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use thiserror::Error;
 
 /// The role that allows everything.
 pub const ROOT: &str = "root";
 
-/// The keys that raftkv reserves for itself: `.raftkv/…`.
+/// The keys that hold the records before format 9: `.raftkv/…`.
 pub const OWN_KEYS: KeyRange<'static> = KeyRange { start: b".raftkv/", end: Some(b".raftkv0") };
 
 const ACCESS: &[u8] = b"access";
@@ -45,13 +54,17 @@ pub(crate) const USERS: &[u8] = b"access/user/";
 const ROLES: &[u8] = b"access/role/";
 const ROW_FORMAT: u8 = 1;
 
-/// A snapshot of the users and roles.
+/// A snapshot of the users, the roles, the revocations and the records.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Access {
     revision: u64,
     is_on: bool,
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Granted>,
+    revocations: Arc<BTreeMap<Vec<u8>, u64>>,
+    records: Arc<BTreeMap<Vec<u8>, Record>>,
+    /// Whether the format has the table of records, and commands that name their credential.
+    pub(crate) has_records: bool,
 }
 
 /// A role, with its permissions prepared for checks.
@@ -104,6 +117,14 @@ pub enum Denied {
         /// The first forbidden key; empty for the start of the key space.
         key: Bytes,
     },
+    /// The lease has a key that the user's roles do not cover. The user may not be allowed to know that key.
+    #[error("lease {id} has keys for which user `{user}` lacks the permission")]
+    Lease {
+        /// The user.
+        user: String,
+        /// The lease.
+        id: u64,
+    },
 }
 
 fn describe_key(key: &[u8]) -> String {
@@ -151,6 +172,17 @@ impl Access {
         self.users.get(user).is_some_and(|user| user.roles.contains(ROOT))
     }
 
+    /// Attributes a command to its sender, in the form that the format in effect has for that.
+    #[must_use]
+    pub fn sign(&self, command: EncodedCommand, user: Option<&str>, credential: &EncodedCredential) -> EncodedCommand {
+        match user {
+            None if credential.bytes().is_empty() => command,
+            _ if self.has_records => command.sent_by(user, credential),
+            Some(user) => command.as_user(user),
+            None => command,
+        }
+    }
+
     /// Checks that the user exists.
     ///
     /// # Errors
@@ -190,6 +222,9 @@ impl Access {
     /// # Errors
     /// See [`Denied`].
     pub fn may_use(&self, user: &str, right: Right, key: &[u8]) -> Result<(), Denied> {
+        if self.is_root(user) {
+            return Ok(());
+        }
         let after = [key, &[0]].concat();
         self.may(user, right, KeyRange { start: key, end: Some(&after) })
     }
@@ -197,6 +232,7 @@ impl Access {
     /// The first key of a range that none of the user's roles allows.
     fn first_forbidden<'k>(&'k self, user: &User, right: Right, range: KeyRange<'k>) -> Option<&'k [u8]> {
         let is_own = right == Right::Write
+            && self.reserves_own_keys()
             && range.end.is_none_or(|end| end > OWN_KEYS.start)
             && OWN_KEYS.end.is_some_and(|end| range.start < end);
         let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
@@ -248,7 +284,8 @@ impl Access {
             | Command::RevokeCertificates { .. }
             | Command::Migrate(_)
             | Command::ReplaceSettings(_)
-            | Command::History(_) => self.may_govern(user),
+            | Command::History(_)
+            | Command::ChangeRecord(_) => self.may_govern(user),
         }
     }
 
@@ -286,9 +323,14 @@ impl Access {
         self.may(user, Right::Write, range)
     }
 
-    /// Loads users and roles from their rows.
-    pub(crate) fn load<E: Engine>(engine: &E) -> Result<Access, StateError> {
-        let mut access = Access::default();
+    /// Loads everything from its rows.
+    pub(crate) fn load<E: Engine>(engine: &E, rules: Rules) -> Result<Access, StateError> {
+        let mut access = Access {
+            revocations: Arc::new(load_rows(engine, revocations::REVOKED, |mut row| take_u64(&mut row))?),
+            records: Arc::new(load_rows(engine, records::ROWS, Record::decode)?),
+            has_records: rules.has_records,
+            ..Access::default()
+        };
         let Some(row) = engine.load(Table::Meta, ACCESS)? else { return Ok(access) };
         (access.is_on, access.revision) =
             decode_state(&row).map_err(|cause| CorruptRow::new(Table::Meta, ACCESS, cause))?;
@@ -414,7 +456,8 @@ pub fn named_leases(command: &Command<'_>, visit: &mut impl FnMut(u64)) {
         | Command::RevokeCertificates { .. }
         | Command::Migrate(_)
         | Command::ReplaceSettings(_)
-        | Command::History(_) => {}
+        | Command::History(_)
+        | Command::ChangeRecord(_) => {}
     }
 }
 

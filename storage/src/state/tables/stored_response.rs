@@ -48,6 +48,7 @@ const DENIED_NO_USER: u8 = 1;
 const DENIED_NOT_ROOT: u8 = 2;
 const DENIED_READ: u8 = 3;
 const DENIED_WRITE: u8 = 4;
+const DENIED_LEASE: u8 = 5;
 
 const OPERATION_PUT: u8 = 1;
 const OPERATION_DELETED: u8 = 2;
@@ -115,7 +116,10 @@ impl Encoder {
             Of::SessionUnknown { .. }
             | Of::AnswersFull { .. }
             | Of::AccessOutdated { .. }
+            | Of::Revoked(_)
             | Of::UserMissing
+            | Of::RecordChanged
+            | Of::RecordsFull
             | Of::Restricted(_)
             | Of::AlarmSet
             | Of::AlarmInactive
@@ -138,6 +142,7 @@ impl Encoder {
             Denied::NotRoot { user } => self.u8(DENIED_NOT_ROOT).bytes(user.as_bytes()),
             Denied::Read { user, key } => self.u8(DENIED_READ).bytes(user.as_bytes()).bytes(key),
             Denied::Write { user, key } => self.u8(DENIED_WRITE).bytes(user.as_bytes()).bytes(key),
+            Denied::Lease { user, id } => self.u8(DENIED_LEASE).bytes(user.as_bytes()).u64(*id),
         }
     }
 
@@ -250,6 +255,7 @@ impl Decoder<'_> {
             DENIED_NOT_ROOT => Denied::NotRoot { user },
             DENIED_READ => Denied::Read { user, key: self.bytes()? },
             DENIED_WRITE => Denied::Write { user, key: self.bytes()? },
+            DENIED_LEASE => Denied::Lease { user, id: self.u64()? },
             _ => return Err(LayoutError::Answer),
         })
     }
@@ -370,6 +376,7 @@ mod tests {
             Outcome::Denied(Denied::NotRoot { user: "ann".into() }),
             Outcome::Denied(Denied::Read { user: "ann".into(), key: Bytes::from_static(b"k") }),
             Outcome::Denied(Denied::Write { user: "ann".into(), key: Bytes::new() }),
+            Outcome::Denied(Denied::Lease { user: "ann".into(), id: 7 }),
         ]
     }
 

@@ -28,6 +28,8 @@ pub struct Thresholds {
     pub revocations_max: usize,
     /// The maximum size of the names and values of all notes.
     pub notes_bytes_max: usize,
+    /// The size of the names and values of all records at which no record can be added.
+    pub records_bytes_max: usize,
     /// The limits on the responses that all sessions store.
     pub responses: ResponseLimits,
     /// A run ends with the command that reaches this revision, even within an entry. Only a restore sets it.
@@ -47,6 +49,7 @@ impl Default for Thresholds {
             alarms_max: 256,
             revocations_max: 65_536,
             notes_bytes_max: 4 << 20,
+            records_bytes_max: 8 << 20,
             revision_max: u64::MAX,
             responses: ResponseLimits { responses_max: 1 << 18, reserved: 16, inline_bytes_max: 4 << 20 },
         }

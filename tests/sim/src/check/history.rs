@@ -401,7 +401,7 @@ impl Operation {
         let is_wrong =
             queries::is_query(request) && !queries::is_current(model, self.after.commands, request, response);
         assert!(!is_wrong, "a stale or wrong response: {self:?}");
-        let token = queries::surviving_token(model, self.after.revision, request, response);
+        let token = queries::surviving_token(model, self.after.commands, request, response);
         assert!(token.is_none(), "the token {token:?} outlives its user: {self:?}");
     }
 
@@ -486,6 +486,9 @@ fn fits(request: &Request, outcome: &Outcome) -> bool {
         Outcome::AccessChanged { .. } => matches!(request, Request::AccessChange(_)),
         Outcome::AccessOutdated { .. }
         | Outcome::Denied(_)
+        | Outcome::Revoked(_)
+        | Outcome::RecordChanged
+        | Outcome::RecordsFull
         | Outcome::UserMissing
         | Outcome::LimitExceeded { .. }
         | Outcome::FormatRaised { .. }

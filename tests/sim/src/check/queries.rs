@@ -4,12 +4,9 @@ use crate::model::Model;
 use bytes::Bytes;
 use protocol::proto::client as wire;
 use protocol::{Request, Response};
+use raft::LogIndex;
 use std::collections::BTreeMap;
-use storage::payload::KeyRange;
 use wire::access_change_request::Change;
-
-/// The prefix of the bearer tokens.
-pub(crate) const TOKENS: &str = ".raftkv/tokens/";
 
 /// Whether the request reads leases or users.
 pub(super) fn is_query(request: &Request) -> bool {
@@ -29,9 +26,14 @@ pub(super) fn is_current(model: &Model, commands: usize, request: &Request, resp
                     && (!asked.keys || leases[&asked.id] == reply.keys)
             }
             (Request::LeaseList(asked), Response::LeaseList(reply)) => {
-                let mut expected = leases.range(asked.after + 1..).map(summary);
-                let page = expected.by_ref().take(usize::try_from(asked.limit).expect("the limit is small"));
-                page.eq(reply.leases.iter().map(|it| (it.id, it.key_count))) && reply.more == expected.next().is_some()
+                // With access control, a user does not see the leases of keys that it may not read.
+                let shown: Vec<_> = reply.leases.iter().map(|it| (it.id, it.key_count)).collect();
+                let may_be_hidden = |lease: &(u64, u64)| access_revision > 0 && lease.1 > 0 && !shown.contains(lease);
+                let all = || leases.range(asked.after + 1..).map(summary);
+                let mut visible = all().filter(|lease| !may_be_hidden(lease));
+                let page = visible.by_ref().take(usize::try_from(asked.limit).expect("the limit is small"));
+                let has_more = all().any(|lease| Some(&lease) > shown.last());
+                page.eq(shown.iter().copied()) && if reply.more { has_more } else { visible.next().is_none() }
             }
             (Request::AccessShow(_), Response::AccessShow(reply)) => reply.access_revision == access_revision,
             (_, _) => false,
@@ -39,14 +41,20 @@ pub(super) fn is_current(model: &Model, commands: usize, request: &Request, resp
     })
 }
 
-/// Returns a token that has outlived its user, although it existed at revision `known`, before the request
+/// Returns a token that has outlived its user, although it existed after `commands` commands, before the request
 /// to delete that user.
-pub(super) fn surviving_token(model: &Model, known: u64, request: &Request, response: &Response) -> Option<Bytes> {
+pub(super) fn surviving_token(
+    model: &Model,
+    commands: usize,
+    request: &Request,
+    response: &Response,
+) -> Option<String> {
     let (Request::AccessChange(request), Response::AccessChange(reply)) = (request, response) else { return None };
     let Some(Change::DeleteUser(user)) = &request.change else { return None };
-    let revision = reply.header.filter(|header| header.index > 0)?.revision;
-    let tokens = model.range(KeyRange { start: TOKENS.as_bytes(), end: Some(b".raftkv/tokens0") }, revision);
-    tokens.into_iter().find(|kv| kv.mod_revision <= known && kv.value == token_row(user)).map(|kv| kv.key)
+    let before = &model.done[..commands].last()?.records;
+    let after = &model.done_at(LogIndex(reply.header?.index)).last()?.records;
+    let survives = |(name, value): &(&String, &Bytes)| **value == token_row(user) && after.contains_key(*name);
+    before.iter().find(survives).map(|(name, _)| name.clone())
 }
 
 /// The stored form of a bearer token for `user`.

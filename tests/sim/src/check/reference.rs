@@ -12,14 +12,14 @@ use super::times::TrueTimes;
 use crate::commands::{counter_of_command, counter_of_migration, counter_of_outcome};
 use crate::counters::Counters;
 use crate::environment::schedule::Time;
-use crate::model::Model;
-use crate::settings::{CLUSTER, LARGE_DELETE_KEYS_MAX, NEXT_FORMAT};
+use crate::model::{Model, OWN_KEYS};
+use crate::settings::{CLUSTER, LARGE_DELETE_KEYS_MAX};
 use raft::{Entry, EntryKind, LogIndex, LogPosition, Membership, NodeId, Term};
-use replica::maintenance::promotion::promotion_key;
+use replica::maintenance::promotion::promotion_record;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use storage::format::STATE_FORMAT_SERVED;
-use storage::payload::{BatchDecoder, Command};
+use storage::payload::{BatchDecoder, Command, RecordChange};
 use storage::state::{Access, AuditSettings, Bootstrap, MemoryEngine, Outcome, StateMachine, StateReader, Thresholds};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -59,7 +59,6 @@ impl Reference {
         let bootstrap = Bootstrap { cluster: cluster.to_owned(), membership };
         let mut machine = StateMachine::open(MemoryEngine::new(), &bootstrap).expect("a new state can be set up");
         machine.set_thresholds(thresholds);
-        machine.hold_format(NEXT_FORMAT).expect("a new state has the oldest format");
         Reference {
             known: Vec::new(),
             machine,
@@ -126,15 +125,16 @@ impl Reference {
         }
     }
 
-    /// The first entry with any content raises the format far enough to serve, and sets the cluster time.
+    /// The first entry with commands raises the format far enough to serve, and sets the cluster time. A repair may
+    /// change the membership earlier.
     fn check_format(&self, entry: &Entry) {
-        if entry.kind == EntryKind::Noop || self.model.format() >= STATE_FORMAT_SERVED {
+        if entry.kind != EntryKind::Command || self.model.format() >= STATE_FORMAT_SERVED {
             return;
         }
         let batch = || BatchDecoder::new(&entry.payload);
         let commands: Vec<_> = batch().flatten().map(|item| item.command).collect();
         assert!(
-            commands.iter().all(|command| matches!(command, Command::RaiseFormat { .. }))
+            commands.iter().all(|command| matches!(command, Command::RaiseFormat { .. } | Command::ChangeAccess(_)))
                 && commands.contains(&Command::RaiseFormat { to: STATE_FORMAT_SERVED })
                 && batch().time_ms().is_some(),
             "entry {} precedes the raise of the format: {commands:?}",
@@ -159,7 +159,13 @@ impl Reference {
                     if may_be_large && *count > self.thresholds.overlay_keys_max.into() {
                         self.counters.count("delete: large, without the overlay");
                     }
-                    self.check_promotion(range.start, entry);
+                    self.check_promotion(range.start.strip_prefix(OWN_KEYS).unwrap_or_default(), entry);
+                }
+                (Command::ChangeRecord(RecordChange { name, value: None, .. }), Outcome::RecordChanged) => {
+                    self.check_promotion(name.as_bytes(), entry);
+                }
+                (Command::RaiseFormat { to: 9 }, _) if !self.model.records().is_empty() => {
+                    self.counters.count("upgrade: records left the keys");
                 }
                 (Command::DeleteUser { credentials, .. }, Outcome::AccessChanged { .. }) => {
                     self.counters.add("access: a token ended with its user", credentials.token_keys.len() as u64);
@@ -199,11 +205,19 @@ impl Reference {
 
     fn check_restrictions(&self, entry: &Entry) {
         assert_eq!(**self.machine.settings(), self.model.settings, "the settings differ after entry {}", entry.index);
+        let records = self.reader().records("").expect("a state in memory can be read");
+        assert_eq!(records, self.model.records(), "the records differ after entry {}", entry.index);
         let (found, expected) = (self.machine.reader().restrictions(), &self.model.restrictions);
         let migration = found.migration.as_ref().map(|it| (it.phase, it.steps, &it.next_key, found.cut_over.stage));
         let expected_migration = expected.migration.as_ref().map(|it| (it.phase, it.steps, &it.next_key, it.stage));
         assert_eq!(
-            (&found.alarms, &found.revocations, &*found.notes, migration, self.machine.next_expiry_ms()),
+            (
+                &found.alarms,
+                &**self.machine.access().revocations(),
+                &*found.notes,
+                migration,
+                self.machine.next_expiry_ms()
+            ),
             (&expected.alarms, &expected.revocations, &expected.notes, expected_migration, self.model.next_expiry_ms()),
             "the state differs from the model after entry {}",
             entry.index
@@ -299,8 +313,8 @@ fn digest(entry: &Entry) -> u64 {
     xxh3_64(&entry.payload) ^ entry.kind as u64
 }
 
-/// Returns the learner whose promotion this key requests.
-fn learner_named_by(key: &[u8]) -> Option<NodeId> {
-    let id = str::from_utf8(key).ok()?.rsplit_once('/')?.1.parse().ok()?;
-    (promotion_key(CLUSTER, id).as_bytes() == key).then_some(NodeId(id))
+/// Returns the learner whose promotion this record requests.
+fn learner_named_by(name: &[u8]) -> Option<NodeId> {
+    let id = str::from_utf8(name).ok()?.rsplit_once('/')?.1.parse().ok()?;
+    (promotion_record(CLUSTER, id).as_bytes() == name).then_some(NodeId(id))
 }

@@ -3,8 +3,10 @@
 use super::{Model, Refusal};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 use storage::payload::{
-    AccessChange, AccessRow, Command, KeyRange, LeaseBinding, Operation, Permission, Put, Transaction,
+    AccessChange, AccessRow, Command, KeyRange, LeaseBinding, Operation, Permission, Put, Transaction, User,
+    password_id,
 };
 use storage::state::{Denied, Outcome};
 
@@ -13,7 +15,7 @@ use storage::state::{Denied, Outcome};
 pub(super) struct Access {
     pub(super) is_on: bool,
     pub(super) revision: u64,
-    users: BTreeMap<String, BTreeSet<String>>,
+    users: BTreeMap<String, User>,
     roles: BTreeMap<String, Vec<Permission>>,
 }
 
@@ -26,7 +28,7 @@ impl Access {
         self.is_on = change.is_on;
         for row in &change.rows {
             match row {
-                AccessRow::User(name, Some(user)) => drop(self.users.insert(name.clone(), user.roles.clone())),
+                AccessRow::User(name, Some(user)) => drop(self.users.insert(name.clone(), user.clone())),
                 AccessRow::User(name, None) => drop(self.users.remove(name)),
                 AccessRow::Role(name, Some(role)) => drop(self.roles.insert(name.clone(), role.permissions.clone())),
                 AccessRow::Role(name, None) => drop(self.roles.remove(name)),
@@ -36,15 +38,21 @@ impl Access {
     }
 
     fn is_root(&self, user: &str) -> bool {
-        self.users.get(user).is_some_and(|roles| roles.contains("root"))
+        self.users.get(user).is_some_and(|user| user.roles.contains("root"))
     }
 
+    pub(super) fn password_of(&self, user: &str) -> Option<NonZeroU64> {
+        self.users.get(user)?.password.as_deref().map(password_id)
+    }
+}
+
+impl Model {
     /// Checks that a user may read a range, or write it if `reads` is false.
     fn check(&self, user: &str, reads: bool, range: KeyRange<'_>) -> Result<(), Refusal> {
-        if self.is_root(user) || range.is_empty() {
+        if self.access.is_root(user) || range.is_empty() {
             return Ok(());
         }
-        let roles = self.users[user].iter().filter_map(|role| self.roles.get(role));
+        let roles = self.access.users[user].roles.iter().filter_map(|role| self.access.roles.get(role));
         let permissions: Vec<&Permission> =
             roles.flatten().filter(|it| if reads { it.read } else { it.write }).collect();
         // If any key is forbidden, then so is the first key of the range or a key at which a
@@ -54,7 +62,7 @@ impl Access {
         let allowed = |key: &&&[u8]| permissions.iter().any(|it| it.range().contains(key));
         let forbidden = looked_at.iter().find(|key| !allowed(key)).copied();
         let own = range.start.max(b".raftkv/");
-        let own = (!reads && range.contains(own) && own < &b".raftkv0"[..]).then_some(own);
+        let own = (self.format < 9 && !reads && range.contains(own) && own < &b".raftkv0"[..]).then_some(own);
         let Some(key) = forbidden.or(own) else { return Ok(()) };
         let (user, key) = (user.to_owned(), Bytes::copy_from_slice(key));
         Err(Outcome::Denied(if reads { Denied::Read { user, key } } else { Denied::Write { user, key } }))
@@ -85,9 +93,7 @@ impl Access {
             Operation::Transaction(inner) => self.check_transaction(user, inner),
         })
     }
-}
 
-impl Model {
     /// Checks that a user is permitted to run a command.
     pub(super) fn permit(&self, user: &str, command: &Command<'_>) -> Result<(), Refusal> {
         let access = &self.access;
@@ -97,12 +103,12 @@ impl Model {
         let mut leases = Vec::new();
         match command {
             Command::Put(put) => {
-                access.check_put(user, put)?;
+                self.check_put(user, put)?;
                 leases.extend(lease_of(put));
             }
-            Command::DeleteRange { range, previous, .. } => access.check_delete(user, *range, *previous)?,
+            Command::DeleteRange { range, previous, .. } => self.check_delete(user, *range, *previous)?,
             Command::Transaction { transaction, .. } => {
-                access.check_transaction(user, transaction)?;
+                self.check_transaction(user, transaction)?;
                 leases = leases_of(transaction);
             }
             Command::KeepLeaseAlive { id } | Command::RevokeLease { id } => leases.push(*id),
@@ -115,6 +121,7 @@ impl Model {
             | Command::Migrate(_)
             | Command::ReplaceSettings(_)
             | Command::History(_)
+            | Command::ChangeRecord(_)
             | Command::RaiseFormat { .. }
             | Command::Expire { .. } => {
                 if !access.is_root(user) {
@@ -122,9 +129,13 @@ impl Model {
                 }
             }
         }
-        for key in leases.into_iter().flat_map(|id| self.leases.keys(id)) {
-            let after = [&key[..], &[0]].concat();
-            access.check(user, false, KeyRange { start: &key, end: Some(&after) })?;
+        for id in leases {
+            for key in self.leases.keys(id) {
+                let after = [&key[..], &[0]].concat();
+                let of_lease = Outcome::Denied(Denied::Lease { user: user.to_owned(), id });
+                self.check(user, false, KeyRange { start: &key, end: Some(&after) })
+                    .map_err(|of_key| if self.format >= 9 { of_lease } else { of_key })?;
+            }
         }
         Ok(())
     }

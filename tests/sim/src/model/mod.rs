@@ -10,6 +10,7 @@
 //! clients must get the response that matches this result.
 
 mod access;
+mod credentials;
 mod leases;
 mod migration;
 mod quotas;
@@ -18,6 +19,7 @@ mod sessions;
 mod times;
 mod transactions;
 
+pub(crate) use credentials::OWN_KEYS;
 pub(crate) use migration::Migration;
 pub(crate) use transactions::select;
 
@@ -32,8 +34,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use storage::format::STATE_FORMAT_OLDEST;
 use storage::payload::{
-    BatchDecoder, BatchItem, Command, CompactionCause, Condition, EndedCredentials, HistoryCommand, KeyRange,
-    LeaseBinding, Owner, Put, RangeLimits, StoredSettings,
+    BatchDecoder, BatchItem, Command, CompactionCause, Condition, HistoryCommand, KeyRange, LeaseBinding, Owner, Put,
+    RangeLimits, StoredSettings,
 };
 use storage::state::{KeyValue, LeaseStatus, Outcome, Thresholds};
 use times::Times;
@@ -59,6 +61,8 @@ pub(crate) struct AppliedCommand {
     pub(crate) leases: Arc<BTreeMap<u64, Vec<Bytes>>>,
     /// The access revision after the command.
     pub(crate) access_revision: u64,
+    /// The records after the command.
+    pub(crate) records: Arc<BTreeMap<String, Bytes>>,
 }
 
 /// Identifies the command of a request.
@@ -97,6 +101,7 @@ pub(crate) fn was_executed(outcome: &Outcome) -> bool {
             | Outcome::AnswersFull { .. }
             | Outcome::AccessOutdated { .. }
             | Outcome::Restricted(_)
+            | Outcome::Revoked(_)
             | Outcome::UserMissing
     )
 }
@@ -130,6 +135,8 @@ pub struct Model {
     leases: Leases,
     sessions: Sessions,
     access: Access,
+    /// The end and the value of each record, from format 9 on.
+    records: BTreeMap<String, (u64, Bytes)>,
     times: Times,
     /// The revision, the expiry and the firmness of each hold.
     holds: BTreeMap<u64, (u64, u64, bool)>,
@@ -178,6 +185,7 @@ impl Model {
                 repeats,
                 leases: unchanged.cloned().unwrap_or_else(|| Arc::new(leases)),
                 access_revision: self.access.revision,
+                records: Arc::new(self.records()),
             });
         }
         self.times.end_entry(self.revision, self.time_ms);
@@ -191,10 +199,14 @@ impl Model {
     }
 
     fn item(&mut self, item: &BatchItem<'_>) -> (Outcome, bool) {
+        if let Err(refusal) = self.check_credential(item) {
+            return (refusal, false);
+        }
         let user = item.user.filter(|_| self.access.is_on);
         let is_leader_command =
             matches!(item.command, Command::RaiseFormat { .. } | Command::Expire { .. } | Command::Compact { .. });
-        if self.access.is_on && user.is_none() && !is_leader_command && !item.command.is_control() {
+        let is_own = (is_leader_command || item.command.is_control()) && item.credential.is_none();
+        if self.access.is_on && user.is_none() && !is_own {
             return (Outcome::UserMissing, false);
         }
         let Some(call) = item.session else { return (self.command(user, item.owner.as_deref(), &item.command), false) };
@@ -223,6 +235,9 @@ impl Model {
             Command::DeleteRange { range, limits, previous } => self.delete_range(*range, *limits, *previous),
             Command::RaiseFormat { to } => {
                 if *to == self.format + 1 {
+                    if *to == 9 {
+                        self.move_records();
+                    }
                     self.format = *to;
                 }
                 Ok(Outcome::FormatRaised { format: self.format })
@@ -249,6 +264,7 @@ impl Model {
             }
             Command::SetAlarm { alarm, is_active } => self.restrictions.set_alarm(*alarm, *is_active, &self.thresholds),
             Command::RevokeCertificates { subject, time } => self.restrictions.revoke(subject, *time, &self.thresholds),
+            Command::ChangeRecord(change) => self.change_record(change),
             Command::Migrate(command) => self.migrate(command),
             Command::History(command) => self.maintain_history(*command),
             Command::ReplaceSettings(settings) => {
@@ -300,18 +316,6 @@ impl Model {
             .values()
             .filter(move |(_, until_ms, is_firm)| *until_ms > self.time_ms && (*is_firm || !is_full));
         lasting.map(|(revision, ..)| *revision).filter(|revision| *revision >= self.compacted)
-    }
-
-    fn end_credentials(&mut self, credentials: &EndedCredentials<'_>) {
-        if let Some((subject, time)) = credentials.revocation {
-            // The user is deleted even if there is no capacity for the revocation.
-            let _recorded = self.restrictions.revoke(subject, time, &self.thresholds);
-        }
-        let tokens: Vec<KeyValue> = credentials.token_keys.iter().filter_map(|key| self.latest(key).cloned()).collect();
-        if !tokens.is_empty() && !self.restrictions.is_migrating() {
-            self.revision += 1;
-            self.delete(&tokens, self.revision);
-        }
     }
 
     fn put(&mut self, put: &Put<'_>) -> Result<Outcome, Refusal> {
@@ -510,9 +514,9 @@ fn kind(item: &BatchItem<'_>) -> Kind {
         return Kind::InSession { session: call.session, sequence: call.sequence };
     }
     match &item.command {
-        // A node writes its own keys, and no client has requested that.
+        // The operator and the holders of credentials write these keys, and they are not clients.
         Command::Put(Put { key: start, .. }) | Command::DeleteRange { range: KeyRange { start, .. }, .. }
-            if start.starts_with(b".raftkv/") =>
+            if start.starts_with(OWN_KEYS) =>
         {
             Kind::Other
         }
@@ -544,6 +548,7 @@ fn kind(item: &BatchItem<'_>) -> Kind {
         | Command::RevokeCertificates { .. }
         | Command::ReplaceSettings(_)
         | Command::History(_)
+        | Command::ChangeRecord(_)
         | Command::Migrate(_) => Kind::Other,
     }
 }

@@ -1,6 +1,6 @@
 //! Quotas and the reserves of leases and sessions, computed from all keys and all owners each time.
 
-use super::{Model, Refusal};
+use super::{Model, OWN_KEYS, Refusal};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use storage::payload::{KeyRange, Owner, QuotaKind};
@@ -14,7 +14,7 @@ impl Model {
         let prefixes: BTreeSet<&Bytes> = self.settings.quotas.prefixes().collect();
         let size = |prefix: &Bytes| {
             let mut pairs = self.pairs(KeyRange::ALL);
-            pairs.retain(|kv| kv.key.starts_with(prefix) && !kv.key.starts_with(b".raftkv/"));
+            pairs.retain(|kv| kv.key.starts_with(prefix) && (self.format >= 9 || !kv.key.starts_with(OWN_KEYS)));
             let bytes: usize = pairs.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
             Size { keys: (pairs.len() as u64).cast_signed(), bytes: (bytes as u64).cast_signed() }
         };

@@ -75,7 +75,8 @@ impl Restrictions {
             | Command::RevokeCertificates { .. }
             | Command::Migrate(_)
             | Command::ReplaceSettings(_)
-            | Command::History(_) => None,
+            | Command::History(_)
+            | Command::ChangeRecord(_) => None,
         }
     }
 }

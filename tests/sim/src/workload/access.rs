@@ -2,7 +2,7 @@
 //! keeps making progress.
 
 use crate::environment::random::Random;
-use crate::workload::{Workload, user_name};
+use crate::workload::{OPERATOR, Workload, user_name};
 use protocol::Request;
 use protocol::proto::client as wire;
 use wire::access_change_request::Change;
@@ -30,7 +30,7 @@ fn draw(users: usize, random: &mut Random) -> Change {
     let user = user_name(random.index(users));
     let of_user = wire::UserRole { user: user.clone(), role: role.clone() };
     match random.below(100) {
-        0..=4 => Change::GrantRole(wire::UserRole { user: user_name(1), role: "root".to_owned() }),
+        0..=4 => Change::GrantRole(wire::UserRole { user: user_name(OPERATOR), role: "root".to_owned() }),
         5..=39 => Change::AddUser(wire::NewUser { name: user, password: None, roles: vec!["all".to_owned()] }),
         40..=49 => Change::GrantRole(of_user),
         50..=55 => Change::RevokeRole(of_user),

@@ -28,9 +28,12 @@ pub(crate) const LIMITS: RequestLimits = RequestLimits {
     session_answers_max: 1_000,
 };
 
+/// The client in whose name the operator acts. It is the first user of a new cluster, and usually has the role root.
+pub(crate) const OPERATOR: usize = 1;
+
 /// The name of a client in its certificate.
 pub(crate) fn user_name(client: usize) -> String {
-    format!("client-{client}")
+    if client == OPERATOR { "admin".to_owned() } else { format!("client-{client}") }
 }
 
 /// A client's request.

@@ -34,13 +34,20 @@ impl World {
         let can_know = self.settings.ages_hold() && !self.nodes[node].damage.reinstalled;
         let own_latest = if can_know { self.nodes[node].applied_ever.0 } else { 0 };
         let needed = if works_alone { own_latest } else { self.checks.applied_last().0 };
+        let begins_guarded = self.settings.begins_guarded;
         self.spawn(node, move |this| async move {
             let host = this.0.host();
-            let guest = Caller { principal: Principal::User("guest".into()), source: None, api };
+            let guest = Caller::new(Principal::User("guest".into()), api);
             match this.gate().enter(guest, Intent::Route(operation)).await {
                 Ok(_) => {
                     let applied = host.state.published().applied.index.0;
                     assert!(!host.state.is_guarded(), "node {}: a guest is admitted to {operation:?}", node + 1);
+                    let was_opened = !begins_guarded || host.state.reader().access().revision() > 1;
+                    assert!(
+                        was_opened,
+                        "node {}: a guest is admitted, although nobody has opened the cluster",
+                        node + 1
+                    );
                     assert!(
                         applied >= needed.max(1),
                         "node {}: admits {operation:?} by the state at entry {applied}, before entry {needed}",
@@ -85,10 +92,6 @@ impl GateHost for SimServiceHost {
 
     fn ledger(&self) -> &Ledger {
         &self.ledger
-    }
-
-    fn revocation(&self, _caller: &Caller) -> Option<String> {
-        None
     }
 
     fn cluster(&self) -> &str {

@@ -5,7 +5,7 @@
 //!   serving.rs          runs the clients' attempts and handles the responses
 //!   watchers.rs         clients that watch
 //!   administrator/      alarms, revocations, and migrations from a model of etcd
-//!   maintenance/        auditing, and the promotion of learners
+//!   maintenance/        auditing, credentials, and the promotion of learners
 //!   pods.rs             nodes that decide whether to create or join the cluster
 //!   node/
 //!     turns.rs          runs a driver and executes its requests

@@ -2,17 +2,16 @@
 
 use super::node::Presence;
 use super::round_trips::quiet;
-use crate::settings::NEXT_FORMAT;
 use protocol::proto::client as wire;
 use protocol::{Request, Response};
 use replica::gate::Api;
 use std::time::Duration;
-use storage::format::STATE_FORMAT;
+use storage::format::{STATE_FORMAT, STATE_FORMAT_SERVED};
 
 #[test]
 fn a_bare_majority_of_a_new_cluster_grants_a_lease_with_its_first_leader() {
     for (founders, newest) in
-        [(1, STATE_FORMAT), (3, STATE_FORMAT), (1, NEXT_FORMAT), (3, NEXT_FORMAT), (5, NEXT_FORMAT)]
+        [(1, STATE_FORMAT_SERVED), (3, STATE_FORMAT_SERVED), (1, STATE_FORMAT), (3, STATE_FORMAT), (5, STATE_FORMAT)]
     {
         let mut world = quiet(founders);
         world.nodes.iter_mut().for_each(|node| node.format_max = newest);
@@ -20,7 +19,7 @@ fn a_bare_majority_of_a_new_cluster_grants_a_lease_with_its_first_leader() {
         world.begin();
         world.run_until(|world| world.leader().is_some());
         let leader = world.leader().expect("it has just been elected");
-        assert!(world.checks.model().format < STATE_FORMAT, "the request must arrive before the raise");
+        assert!(world.checks.model().format < STATE_FORMAT_SERVED, "the request must arrive before the raise");
         let grant = wire::LeaseGrantRequest { ttl_ms: 60_000, ..wire::LeaseGrantRequest::default() };
         let Response::LeaseGrant(lease) = world.call(leader, Api::Grpc, Request::LeaseGrant(grant)) else { panic!() };
         assert_eq!(world.checks.model().format, newest);

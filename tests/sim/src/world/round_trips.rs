@@ -67,6 +67,7 @@ pub(super) fn quiet(founders: usize) -> World {
             ..raft::Config::new(NodeId(1))
         },
         space: SpaceLimits::default(),
+        begins_guarded: false,
         administers: false,
         migrates: false,
         undoes: false,
@@ -120,7 +121,7 @@ impl World {
     fn submit(&mut self, node: usize, api: Api, request: Request) -> Pending {
         self.read_clocks(node);
         let source = Some(Arc::new(Source::new(None, None).with_forwarding(true)));
-        let caller = Caller { principal: Principal::User("ann".into()), source, api };
+        let caller = Caller { source, ..Caller::new(Principal::User("ann".into()), api) };
         let pending = Pending::default();
         let service = self.nodes[node].process.as_ref().expect("no node fails").service.clone();
         Gate::new(service).call(&caller, request, pending.clone());

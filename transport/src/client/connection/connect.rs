@@ -97,7 +97,12 @@ impl ClientConnection {
         let mut out = BytesMut::new();
         let agent = concat!("raftkv ", env!("CARGO_PKG_VERSION")).to_owned();
         let hello = if port == Protocol::Peer { CLIENT_HELLO } else { kind::HELLO };
-        put_frame(&mut out, hello, 0, &ClientHello { agent, wants_forwarding });
+        put_frame(
+            &mut out,
+            hello,
+            0,
+            &ClientHello { agent, wants_forwarding, user: credentials.user.map(str::to_owned) },
+        );
         if let Some(request) = early {
             request.encode(&mut out, EARLY_REQUEST);
         }
@@ -107,7 +112,7 @@ impl ClientConnection {
         let reply = wire::HelloReply::decode(frame.body)
             .map_err(|cause| ConnectError::Protocol { address: address.to_owned(), reason: cause.to_string() })?;
         let inner = Inner::start(&connection, send, reader, early);
-        let revoked = credentials.revocations().until_peer_listed(&connection);
+        let revoked = credentials.until_refused(&connection);
         tokio::spawn(end_with_node(inner.clone(), path.clone(), port, revoked));
         let negotiated = tls::negotiated(&connection, &peer);
         Ok((ClientConnection { inner, negotiated, remote, path }, reply))

@@ -4,7 +4,7 @@ mod streams;
 
 use crate::client::activity::{Activity, InProgress};
 use crate::client::codec::Framed;
-use crate::client::codec::{BodyError, DRAINED, kind};
+use crate::client::codec::{BodyError, DRAINED, OnBehalf, kind};
 use crate::client::counting::{count_transaction_parts, field};
 use crate::client::listener::{ListenerShared, SHUTTING_DOWN};
 use crate::client::relay::RELAYS_PER_CONNECTION_MAX;
@@ -416,11 +416,11 @@ async fn admit(shared: &Arc<ConnectionShared>, replies: &Arc<Replies>, request: 
 }
 
 fn dispatch(shared: &Arc<ConnectionShared>, gets: &Gets<'_>, frame: Frame, mut responder: Responder) {
-    let (frame, user) = match frame.kind {
+    let (frame, forwarded) = match frame.kind {
         kind::OF_USER => match unpack_forwarded(shared, frame) {
-            Ok((frame, user, caller)) => {
+            Ok((frame, forwarded, caller)) => {
                 responder.forwarded_for = Some(Arc::new(caller));
-                (frame, user)
+                (frame, Some(forwarded))
             }
             Err((code, text)) => return responder.answer(Response::error(code, text)),
         },
@@ -433,13 +433,16 @@ fn dispatch(shared: &Arc<ConnectionShared>, gets: &Gets<'_>, frame: Frame, mut r
         Ok(request) if shared.is_removed() && !matches!(request, Request::Status(_)) => {
             responder.answer(Response::Error(shared.removed()));
         }
-        Ok(Request::Get(request)) if user.is_none() => gets.push(request, responder),
+        Ok(Request::Get(request)) if forwarded.is_none() => gets.push(request, responder),
         Ok(request) => {
             if request.is_write() || matches!(request, Request::Compact(_)) {
                 responder.unanswered = Unanswered::Write;
             }
-            match user {
-                Some(user) => shared.listener.service.call_of_user(&user, request, responder),
+            match forwarded {
+                Some(ForwardedRequest { user, credential, .. }) => {
+                    let client = OnBehalf { user: user.as_deref(), credential: &credential, caller: None };
+                    shared.listener.service.call_on_behalf(client, request, responder);
+                }
                 None => shared.listener.service.call(&shared.client, request, responder),
             }
         }
@@ -473,22 +476,23 @@ fn check_counts(listener: &ListenerShared, frame: &Frame) -> Result<(), Box<wire
     Err(Box::new(wire::Error::new(ErrorCode::TooLarge, text)))
 }
 
-/// Unpacks a request that a member forwards, and returns it with its user and its caller.
+/// Unpacks a request that a member forwards, and returns it with its envelope and its caller.
 fn unpack_forwarded(
     shared: &ConnectionShared,
     frame: Frame,
-) -> Result<(Frame, Option<String>, Source), (ErrorCode, String)> {
+) -> Result<(Frame, ForwardedRequest, Source), (ErrorCode, String)> {
     if shared.client.role() != Role::Node {
         let text = "only a member can forward a request on behalf of a user";
         return Err((ErrorCode::Permission, text.to_owned()));
     }
     let request = frame.request;
-    let ForwardedRequest { user, kind, body, caller_name, caller_address } = ForwardedRequest::decode(frame.body)
+    let forwarded = ForwardedRequest::decode(frame.body)
         .map_err(|cause| (ErrorCode::Invalid, format!("the forwarded request cannot be decoded: {cause}")))?;
-    let kind = u8::try_from(kind).map_err(|_| (ErrorCode::Invalid, format!("unknown frame kind {kind}")))?;
+    let ForwardedRequest { user, kind, body, caller_name, caller_address, .. } = &forwarded;
+    let kind = u8::try_from(*kind).map_err(|_| (ErrorCode::Invalid, format!("unknown frame kind {kind}")))?;
     let name = caller_name.as_deref().or(user.as_deref()).map(Arc::from);
     let caller = Source::new(name, caller_address.parse().ok().or(shared.source.address()));
-    Ok((Frame { kind, request, body }, user, caller))
+    Ok((Frame { kind, request, body: body.clone() }, forwarded, caller))
 }
 
 /// The kind of request, which determines the error that is sent if a responder is dropped without a

@@ -178,7 +178,7 @@ impl SnapshotClient {
         let close = async {
             let reason = tokio::select! {
                 () = abandoned => "abandoned".to_owned(),
-                reason = self.config.credentials.revocations().until_peer_listed(&connection) => reason,
+                reason = self.config.credentials.until_refused(&connection) => reason,
             };
             connection.close(0u32.into(), reason.as_bytes());
             std::future::pending().await

@@ -10,6 +10,8 @@
 //!   wait in its queue, so the rest of the node can assume that format.
 //! - The raise carries the cluster time. Otherwise the next leader of a new cluster could grant a
 //!   lease at the time zero, which would expire with the first batch that has a time.
+//! - The raise of a new cluster also enables access control, so no request is ever served without it
+//!   (`docs/decisions/0049-secure-by-default.md`).
 //!
 //! Caveat: a raise can pass a member that the leader of a new cluster has not heard from, or that
 //! was downgraded after its announcement. That member stops when it reaches the raise, without
@@ -19,7 +21,8 @@ use super::{Driver, Host};
 use raft::{Instant, NodeId, Term};
 use std::collections::BTreeMap;
 use storage::format::STATE_FORMAT_SERVED;
-use storage::payload::Command;
+use storage::payload::{AccessChange, AccessRow, Command, User};
+use storage::state::ROOT;
 
 /// The formats that this node and its peers support.
 #[derive(Debug, Clone)]
@@ -50,6 +53,13 @@ impl Formats {
     }
 }
 
+/// Enables access control, with the user of the first client certificate as `root`.
+fn first_access() -> Command<'static> {
+    let root = User { password: None, roles: [ROOT.to_owned()].into() };
+    let rows = vec![AccessRow::User(pki::FIRST_USER.to_owned(), Some(root))];
+    Command::ChangeAccess(AccessChange { seen: 0, is_on: true, rows })
+}
+
 impl<H: Host> Driver<H> {
     /// Whether this node, if it is the leader, must apply a raise before it proposes anything else.
     pub(super) fn awaits_raise(&self) -> bool {
@@ -69,13 +79,23 @@ impl<H: Host> Driver<H> {
         if target <= in_effect {
             return;
         }
+        let is_guarded = self.facts.is_new && !self.settings.all_admit_anonymous();
         let position = self.propose_entry(now, |driver| {
             for to in in_effect + 1..=target {
                 driver.proposals.collect_internal(&Command::RaiseFormat { to }, false, Box::new(|_| {}));
             }
+            if is_guarded {
+                driver.proposals.collect_internal(&first_access(), false, Box::new(|_| {}));
+            }
             driver.propose_batch(now);
         });
         if position.is_some() {
+            if self.facts.is_new && !is_guarded {
+                tracing::warn!(
+                    "the new cluster has no access control, because its nodes admit clients without credentials; \
+                     every client may do everything until you run `raftkv-cli auth enable --become-root`"
+                );
+            }
             self.formats.last_proposed = Some((term, in_effect));
         }
     }

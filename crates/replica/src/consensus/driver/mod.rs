@@ -247,7 +247,7 @@ impl<H: Host> Driver<H> {
                 self.formats.record_peer_format(peer, format_max);
                 self.probes.forget_report(peer);
             }
-            Input::PeerFile { peer, values } => drop(self.settings.peer_files.insert(peer, *values)),
+            Input::PeerFile { peer, file } => drop(self.settings.peer_files.insert(peer, *file)),
             Input::StateReplaced { facts, settings } => {
                 self.follow_settings(now, settings);
                 self.update_facts(now, facts);

@@ -2,7 +2,7 @@
 
 use super::{Auditor, WAIT_TIMEOUT, propose, read, read_log, settings, unavailable};
 use crate::maintenance::Maintainer;
-use crate::serving::access::Requester;
+use crate::serving::access::Permissions;
 use crate::serving::refusal::Refusal;
 use crate::serving::requests::{ReadLevel, check_asked};
 use crate::serving::runtime::{Runtime, timeout};
@@ -19,10 +19,10 @@ const LOOKUP_PAUSE: Duration = Duration::from_millis(5);
 /// Appends a leaf for the value of a key. Returns `None` if the key does not exist.
 ///
 /// # Errors
-/// When the requester may not read the key, auditing is off, or the leaf was not appended.
+/// When the sender may not read the key, auditing is off, or the leaf was not appended.
 pub async fn attest(
     auditor: &impl Auditor,
-    requester: Requester<'_>,
+    sender: Permissions,
     request: Attest,
 ) -> Result<Option<PendingReceipt>, Refusal> {
     let Attest { key, revision } = request;
@@ -36,7 +36,7 @@ pub async fn attest(
     let asked = key.clone();
     let found = read(auditor, move |reader| Ok(reader.get_for_attestation(&asked, revision))).await?;
     let may_read = |access: &Access, user: &str| access.may_use(user, Right::Read, &key);
-    service.permissions(requester).check(&state.reader(), may_read)?;
+    sender.check(&state.reader(), may_read)?;
     if settings(auditor).await?.is_none() {
         return Err(Refusal::new(ErrorCode::Invalid, "auditing is off; enable it with `raftkv-cli audit enable`"));
     }

@@ -2,7 +2,7 @@
 
 use crate::consensus::driver::WriteOutcome;
 use crate::serving::access::Permissions;
-use crate::serving::control::{refused, write};
+use crate::serving::control::submit;
 use crate::serving::refusal::Refusal;
 use crate::serving::requests::control_reply;
 use crate::serving::service::ServiceHost;
@@ -17,7 +17,7 @@ use storage::state::{Access, Outcome};
 ///
 /// # Errors
 /// When the sender lacks the role `root`, when the hash is not usable, or when the change was not applied.
-pub async fn copy_password(
+pub(crate) async fn copy_password(
     host: &impl ServiceHost,
     sender: &Permissions,
     request: &wire::CopiedPassword,
@@ -33,8 +33,8 @@ pub async fn copy_password(
         };
         let row = AccessRow::User(request.user.clone(), Some(User { password: request.hash.clone(), ..user.clone() }));
         let change = AccessChange { seen: access.revision(), is_on: access.is_on(), rows: vec![row] };
-        let command = sender.sign(EncodedCommand::of(&Command::ChangeAccess(change), None));
-        let WriteOutcome { index, outcome, .. } = write(host, command).await.map_err(|it| refused(host, &it))?;
+        let command = sender.sign(&reader, EncodedCommand::of(&Command::ChangeAccess(change), None))?;
+        let WriteOutcome { index, outcome, .. } = submit(host, command).await?;
         if !matches!(outcome, Outcome::AccessOutdated { .. }) {
             let succeeded = matches!(outcome, Outcome::AccessChanged { .. });
             return Ok(control_reply(&host.state().reader(), succeeded, index.0));

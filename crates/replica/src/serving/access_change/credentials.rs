@@ -2,18 +2,17 @@
 //! (`docs/decisions/0024-revocation.md`).
 
 use crate::consensus::driver::{WriteOutcome, WriteRefusal};
-use bytes::Bytes;
 use pki::invitation::{self, InvitationRow};
 use pki::revocation::OF_DELETED_USER;
 use pki::token::{self, TokenRow};
 use storage::payload::EndedCredentials;
-use storage::state::{Engine, Outcome, ReadError, ScanOptions, StateReader};
+use storage::state::{Access, Engine, Outcome, ReadError, StateReader};
 
 /// The certificates and tokens of one user.
 pub(super) struct Credentials {
     /// The subject and the time of the revocation of the certificates.
     revocation: Option<(String, u64)>,
-    token_keys: Vec<Bytes>,
+    token_keys: Vec<Vec<u8>>,
 }
 
 impl Credentials {
@@ -24,12 +23,12 @@ impl Credentials {
         revoked_at: Option<u64>,
         reader: &StateReader<E>,
     ) -> Result<Credentials, ReadError> {
-        // A client may have written an unrelated key under these prefixes.
-        let mut token_keys = keys_where(reader, invitation::KEYS, |value| {
-            serde_json::from_slice::<InvitationRow>(value)
-                .is_ok_and(|row| row.user == user || (row.member.is_none() && row.token.name == user))
+        let mut token_keys = keys_where(reader, invitation::RECORDS, |value| {
+            serde_json::from_slice::<InvitationRow>(value).is_ok_and(|row| {
+                (row.user == user && row.certificate.is_none()) || (row.member.is_none() && row.token.name == user)
+            })
         })?;
-        token_keys.extend(keys_where(reader, token::KEYS, |value| {
+        token_keys.extend(keys_where(reader, token::RECORDS, |value| {
             serde_json::from_slice::<TokenRow>(value).is_ok_and(|row| row.name == user)
         })?);
         Ok(Credentials { revocation: revoked_at.map(|time| (format!("{OF_DELETED_USER}{user}"), time)), token_keys })
@@ -50,7 +49,7 @@ impl Credentials {
     ) {
         if let (Ok(WriteOutcome { outcome: Outcome::AccessChanged { .. }, .. }), Some((subject, _))) =
             (result, &self.revocation)
-            && !reader.restrictions().revocations.contains_key(subject.as_bytes())
+            && !reader.access().revocations().contains_key(subject.as_bytes())
         {
             tracing::warn!(
                 subject,
@@ -60,17 +59,12 @@ impl Credentials {
     }
 }
 
-/// Returns the keys below `prefix`, which ends with a slash, whose values match.
+/// Returns the keys of the records with this prefix whose values match.
 fn keys_where<E: Engine>(
     reader: &StateReader<E>,
     prefix: &'static str,
     matches: impl Fn(&[u8]) -> bool,
-) -> Result<Vec<Bytes>, ReadError> {
-    let end = format!("{}0", prefix.trim_end_matches('/'));
-    let mut keys = Vec::new();
-    for pair in reader.scan(ScanOptions { start: prefix.into(), end: Some(end.into()), ..ScanOptions::default() })? {
-        let pair = pair?;
-        keys.extend(matches(&pair.value).then_some(pair.key));
-    }
-    Ok(keys)
+) -> Result<Vec<Vec<u8>>, ReadError> {
+    let matching = reader.records(prefix)?.into_iter().filter(|(_, value)| matches(value));
+    Ok(matching.map(|(name, _)| Access::key_of_record(&name)).collect())
 }

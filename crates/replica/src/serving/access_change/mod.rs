@@ -6,7 +6,7 @@
 mod copied_password;
 mod credentials;
 
-pub use copied_password::copy_password;
+pub(crate) use copied_password::copy_password;
 
 use crate::consensus::driver::{Input, WriteOutcome, WriteRefusal, WriteRequest};
 use crate::serving::access::Permissions;
@@ -96,7 +96,7 @@ impl<H: ServiceHost, A: Answer> AccessRequest<H, A> {
 
     fn propose(self, change: AccessChange) {
         let Some(Change::DeleteUser(user)) = &self.request.change else {
-            let command = self.sender.sign(EncodedCommand::of(&Command::ChangeAccess(change), self.session));
+            let command = EncodedCommand::of(&Command::ChangeAccess(change), self.session);
             return self.submit(command, Self::finish);
         };
         // Without this exception, enabling access control would lock out the administrator.
@@ -107,7 +107,7 @@ impl<H: ServiceHost, A: Answer> AccessRequest<H, A> {
             Err(cause) => return self.answer.refuse(read_failed(&*self.host, cause)),
         };
         let command = Command::DeleteUser { change, credentials: Box::new(credentials.ended()) };
-        let command = self.sender.sign(EncodedCommand::of(&command, self.session));
+        let command = EncodedCommand::of(&command, self.session);
         self.submit(command, move |request, result| {
             credentials.warn_unless_revoked(&result, &request.host.state().reader());
             request.finish(result);
@@ -120,6 +120,10 @@ impl<H: ServiceHost, A: Answer> AccessRequest<H, A> {
         then: impl FnOnce(Self, Result<WriteOutcome, WriteRefusal>) + Send + 'static,
     ) {
         let host = self.host.clone();
+        let command = match self.sender.sign(&host.state().reader(), command) {
+            Ok(command) => command,
+            Err(refused) => return self.answer.refuse(refused),
+        };
         host.submit(Input::Write(WriteRequest {
             command,
             source: None,

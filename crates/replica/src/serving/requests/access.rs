@@ -11,7 +11,7 @@
 use super::{QueryError, Refused, RequestLimits, error, range_of};
 use crate::serving::access::Permissions;
 use protocol::Response;
-use protocol::access_limits::{BYTES_MAX, NAME_BYTES_MAX, ROLE_PERMISSIONS_MAX, ROW_BYTES, USER_ROLES_MAX};
+use protocol::access::limits::{BYTES_MAX, NAME_BYTES_MAX, ROLE_PERMISSIONS_MAX, ROW_BYTES, USER_ROLES_MAX};
 use protocol::proto::client as wire;
 use std::collections::BTreeSet;
 use storage::payload::{AccessChange, AccessRow, Permission, Role, User};

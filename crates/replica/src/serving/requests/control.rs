@@ -9,7 +9,7 @@ use storage::payload::{
     Alarm, AlarmKind, Command, CopiedLeases, CopiedPair, CutOverStep, EncodedCommand, HistoryCommand, MigrationCommand,
     MigrationStep,
 };
-use storage::state::{CutOver, Engine, OWN_KEYS, Restriction, StateReader};
+use storage::state::{CutOver, Engine, Restriction, StateReader};
 
 /// How much a step may contain in addition to the largest key-value pair.
 const STEP_EXCESS_BYTES_MAX: u64 = 1 << 20;
@@ -30,12 +30,12 @@ impl RequestLimits {
     /// When the request is invalid or over a limit.
     pub fn control(&self, request: &Kind) -> Result<Option<EncodedCommand>, Refused> {
         let command = match request {
-            Kind::Settings(_) | Kind::Show(_) | Kind::ShowNotes(_) => return Ok(None),
+            Kind::Settings(_) | Kind::Show(_) | Kind::ShowNotes(_) | Kind::ListRecords(_) => return Ok(None),
             Kind::ChangeSetting(_) | Kind::ChangePriority(_) | Kind::ChangeQuotas(_) => {
                 return Err(error(ErrorCode::Internal, "only the driver can create the command that changes settings"));
             }
-            Kind::CopyPassword(_) => {
-                return Err(error(ErrorCode::Internal, "the command that sets a password must name its sender"));
+            Kind::CopyPassword(_) | Kind::ChangeRecord(_) => {
+                return Err(error(ErrorCode::Internal, "the command for this request depends on the state"));
             }
             Kind::ForgetResponses(_) => Command::History(HistoryCommand::ForgetResponses),
             Kind::RaiseAlarm(raised) => Command::SetAlarm { alarm: alarm(raised)?, is_active: true },
@@ -97,10 +97,6 @@ impl RequestLimits {
         let check = |pair: &'a wire::Pair| {
             self.check_key(&pair.key, false)?;
             self.check_value(&pair.value)?;
-            // Whoever can write such a key in etcd could otherwise create a token for any user.
-            if OWN_KEYS.contains(&pair.key) {
-                return Err(error(ErrorCode::Invalid, "keys under .raftkv/ cannot be migrated; delete them in etcd"));
-            }
             let wire::Pair { create_revision, mod_revision, version, lease, .. } = *pair;
             Ok(CopiedPair { key: &pair.key, value: &pair.value, create_revision, mod_revision, version, lease })
         };

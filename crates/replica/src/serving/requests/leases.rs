@@ -12,7 +12,7 @@ use bytes::Bytes;
 use protocol::Response;
 use protocol::proto::client as wire;
 use storage::payload::{Command, EncodedCommand, LeaseLimits};
-use storage::state::{Access, Engine, LeaseStatus, Right, StateReader};
+use storage::state::{Access, Denied, Engine, LeaseStatus, Right, StateReader};
 use wire::ErrorCode;
 
 /// The shortest time to live: several times the length of an election with default timeouts.
@@ -90,7 +90,7 @@ pub(super) fn show<E: Engine>(
     let (revision, status, keys) = if request.keys {
         let found = reader.lease_with_keys(id, LEASE_KEYS_BYTES_MAX)?.ok_or_else(|| lease_unknown(id))?;
         let keys = found.keys.ok_or_else(|| keys_too_large(id))?;
-        check_readable(reader, sender, &keys)?;
+        check_readable(reader, sender, id, &keys)?;
         (found.revision, found.status, keys)
     } else {
         let revision = reader.revision();
@@ -100,8 +100,16 @@ pub(super) fn show<E: Engine>(
     Ok(Response::LeaseShow(wire::LeaseShowReply { header, lease: Some(lease(&status, time_ms)), keys }))
 }
 
-fn check_readable<E: Engine>(reader: &StateReader<E>, sender: &Permissions, keys: &[Bytes]) -> Result<(), Refused> {
-    sender.check(reader, |access, user| keys.iter().try_for_each(|key| access.may_use(user, Right::Read, key)))
+fn check_readable<E: Engine>(
+    reader: &StateReader<E>,
+    sender: &Permissions,
+    id: u64,
+    keys: &[Bytes],
+) -> Result<(), Refused> {
+    sender.check(reader, |access, user| {
+        let is_readable = keys.iter().all(|key| access.may_use(user, Right::Read, key).is_ok());
+        if is_readable { Ok(()) } else { Err(Denied::Lease { user: user.to_owned(), id }) }
+    })
 }
 
 fn keys_too_large(id: u64) -> Refused {
@@ -113,7 +121,7 @@ fn keys_too_large(id: u64) -> Refused {
     refused
 }
 
-/// Executes a query for all leases. As in etcd, the sender must be allowed to read their keys.
+/// Executes a query for the leases whose keys the sender may read.
 pub(super) fn list<E: Engine>(
     reader: &StateReader<E>,
     sender: &Permissions,
@@ -124,16 +132,27 @@ pub(super) fn list<E: Engine>(
     let limit = if asked == 0 { LEASES_PER_REPLY } else { asked.min(LEASES_PER_REPLY) };
     let header = Some(wire::Header { revision: reader.revision(), index: 0 });
     let time_ms = reader.time_ms();
-    // Reading one lease beyond the limit shows whether there are more.
-    let mut found = reader.leases(request.after, limit + 1)?;
-    let more = found.len() > limit;
-    found.truncate(limit);
-    if sender.check(reader, Access::may_govern).is_err() {
-        for status in found.iter().filter(|status| status.keys > 0) {
-            let Some(lease) = reader.lease_with_keys(status.id, LEASE_KEYS_BYTES_MAX)? else { continue };
-            check_readable(reader, sender, &lease.keys.ok_or_else(|| keys_too_large(status.id))?)?;
+    let sees_all = sender.check(reader, Access::may_govern).is_ok();
+    let is_visible = |status: &LeaseStatus| -> Result<bool, QueryError> {
+        if sees_all || status.keys == 0 {
+            return Ok(true);
+        }
+        let keys = reader.lease_with_keys(status.id, LEASE_KEYS_BYTES_MAX)?.and_then(|lease| lease.keys);
+        Ok(keys.is_some_and(|keys| check_readable(reader, sender, status.id, &keys).is_ok()))
+    };
+    // One lease beyond the limit shows whether there are more.
+    let mut found = Vec::new();
+    let mut after = Some(request.after);
+    while let Some(id) = after.filter(|_| found.len() <= limit) {
+        let page = reader.leases(id, limit + 1)?;
+        after = page.get(limit).map(|last| last.id);
+        for status in page {
+            found.extend(is_visible(&status)?.then_some(status));
         }
     }
+    sender.check(reader, Access::may_ask)?;
+    let more = found.len() > limit;
+    found.truncate(limit);
     let leases = found.iter().map(|status| lease(status, time_ms)).collect();
     Ok(Response::LeaseList(wire::LeaseListReply { header, leases, more }))
 }

@@ -10,7 +10,7 @@ use super::control::restricted;
 use super::transactions::transaction_outcome;
 use super::{Excess, KEYS_MAX, Refused, RequestLimits, error, key_value, key_value_or_name, range_of};
 use crate::consensus::driver::WriteOutcome;
-use crate::serving::access::{Permissions, refused, unnamed};
+use crate::serving::access::{Permissions, refused, revoked, unnamed};
 use protocol::Response;
 use protocol::proto::client as wire;
 use protocol::proto::control::QuotaKind;
@@ -246,6 +246,7 @@ pub fn write_reply(done: WriteOutcome, asked: Asked) -> Response {
         | Outcome::AccessOutdated { .. }
         | Outcome::Restricted(_)
         | Outcome::Denied(_)
+        | Outcome::Revoked(_)
         | Outcome::UserMissing
         | Outcome::Invalid { .. } => Response::Error(*outcome_refused(&outcome, asked)),
         Outcome::FormatRaised { .. }
@@ -255,6 +256,8 @@ pub fn write_reply(done: WriteOutcome, asked: Asked) -> Response {
         | Outcome::AlarmsFull
         | Outcome::CertificatesRevoked
         | Outcome::RevocationsFull
+        | Outcome::RecordChanged
+        | Outcome::RecordsFull
         | Outcome::SettingsReplaced
         | Outcome::HistoryMaintained
         | Outcome::Migrated
@@ -321,6 +324,7 @@ pub(crate) fn outcome_refused(outcome: &Outcome, asked: Asked) -> Refused {
             error(ErrorCode::Unavailable, "another request is changing users and roles; try again")
         }
         Outcome::Denied(denied) => refused(denied),
+        Outcome::Revoked(why) => revoked(why),
         Outcome::UserMissing => unnamed(),
         Outcome::Invalid { reason } => error(ErrorCode::Invalid, format!("the {what} is invalid: {reason}")),
         _ => unreachable!("{outcome:?} is not a rejection"),

@@ -11,7 +11,7 @@ use super::hub::EVENT_OVERHEAD_BYTES;
 use super::{
     Progress, Step, WatchFilter, WatchHub, Watching, first_revision, skip_copied_history, watch_event, watch_filter,
 };
-use crate::serving::access::{Permissions, Requester};
+use crate::serving::access::Permissions;
 use crate::serving::refusal::Refusal;
 use crate::serving::requests::{ReadLevel, Refused, check_complete, removed};
 use crate::serving::runtime::{Runtime, timeout};
@@ -159,15 +159,13 @@ impl<H: WatchHost> Watch<H> {
     /// When the request is invalid.
     pub(crate) fn new(
         service: &Service<H>,
-        requester: Requester<'_>,
+        sender: Permissions,
         account: Account,
         request: wire::WatchRequest,
     ) -> Result<Watch<H>, Refusal> {
         service.check_range(request.range.as_ref().unwrap_or(&wire::KeyRange::default()))?;
         let (filter, progress_interval) = watch_filter(&request)?;
         let host = service.host().clone();
-        // Keep the requester's identity, because access control may be enabled later.
-        let sender = Permissions::lasting(requester, host.state().is_guarded());
         let from = request.from_revision;
         let allowed = from.is_none().then(|| Mutex::new(service.readable(ReadLevel::Linearizable, None).boxed()));
         Ok(Watch { host, sender, account, filter, from, allowed, progress_interval })
@@ -251,9 +249,6 @@ impl<H: WatchHost> Watch<H> {
     /// Checks that the client may read the keys. This is called after events are fetched and before
     /// they are sent, so that nothing written after a permission was revoked is sent.
     fn permit(&self) -> Result<(), Refused> {
-        if !self.host.state().is_guarded() {
-            return Ok(());
-        }
         let range = KeyRange { start: &self.filter.range.start, end: self.filter.range.end.as_deref() };
         self.sender.check(&self.host.state().reader(), |access, user| access.may(user, Right::Read, range))
     }

@@ -17,11 +17,9 @@ use crate::failure::{Code, Failure};
 use crate::options::bytes_of;
 use crate::options::{self, duration_or_seconds};
 use crate::output::{self, Output};
-use crate::own_keys::RESERVED;
 use crate::process::interrupt;
 use bytes::{BufMut, Bytes, BytesMut};
 use clap::{Args, Subcommand};
-use client::kv::own_keys::is_own_key;
 use client::{CONNECTIONS_MAX, Client, Error, Get, Level, MemberStatus, Put};
 use load::{Meter, Window};
 use parking_lot::Mutex;
@@ -183,9 +181,6 @@ pub(crate) async fn run(command: BenchCommand, globals: &Globals) -> Result<(), 
 /// Returns a client with the requested number of connections, and with a session unless sessions
 /// are disabled.
 fn client_for(load: &BenchArguments, globals: &Globals) -> Result<Client, Failure> {
-    if is_own_key(load.prefix.as_encoded_bytes()) {
-        return Err(Failure::usage(RESERVED).with_next("choose another --prefix"));
-    }
     let globals = &Globals { connections: load.conns as usize, ..globals.clone() };
     if load.no_session { connect::client_without_session(globals) } else { connect::client(globals) }
 }

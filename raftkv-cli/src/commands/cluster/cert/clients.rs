@@ -4,6 +4,7 @@ use crate::connection::connect;
 use crate::connection::globals::{Format, Globals};
 use crate::failure::{Code, Failure};
 use crate::output::{Output, print_stderr, printable, table, write_table};
+use crate::tokens::invitations;
 use clap::Args;
 use client::{Client, Error};
 use futures_util::future::join_all;
@@ -98,7 +99,7 @@ pub(super) async fn revoke(arguments: &RevokeArguments, globals: &Globals) -> Re
     };
     let time = unix_seconds(SystemTime::now());
     let own = globals.cert.as_deref().map(read).transpose()?;
-    if own.is_some_and(|own| own.refusal(|revoked| (revoked == subject).then_some(time), false).is_some()) {
+    if own.is_some_and(|own| [format!("{OF_KEY}{}", own.id), format!("{OF_USER}{}", own.user)].contains(&subject)) {
         return Err(Failure::new(Code::Unsafe, "this would revoke your own certificate and lock you out")
             .with_next("get a new certificate first, and use it to revoke the old certificate by its ID"));
     }
@@ -153,7 +154,10 @@ async fn id_of(client: &Client, text: &str) -> Result<String, Failure> {
         };
     }
     let (id, known) = (text.to_ascii_lowercase(), known(client).await?);
-    if known.seen.iter().any(|seen| seen.id == id) || known.revocations.contains_key(&format!("{OF_KEY}{id}")) {
+    let is_of_login =
+        invitations(client).await?.into_iter().filter_map(|(_, row)| row.certificate).any(|it| it.id == id);
+    let is_revoked = known.revocations.contains_key(&format!("{OF_KEY}{id}"));
+    if is_of_login || is_revoked || known.seen.iter().any(|seen| seen.id == id) {
         return Ok(id);
     }
     Err(Failure::new(Code::NotFound, format!("no node has seen the certificate {id} since it started"))

@@ -70,6 +70,7 @@ pub(crate) struct AddArguments {
 
 pub(crate) async fn run(arguments: AddArguments, globals: &Globals) -> Result<(), Failure> {
     let client = connect::client(globals)?;
+    super::check_restrictions(&client).await?;
     let addresses = arguments.client.zip(arguments.peer);
     if arguments.token {
         let member = InvitedMember { addresses, promote: !arguments.learner, id: None };

@@ -22,7 +22,7 @@ pub(super) async fn print_join_command(
         return Err(Failure::new(Code::Unsafe, NO_JOIN_DURING_ROTATION));
     }
     let command = |token: &Invitation| format!("raftkv join --dir {name} {token}");
-    invite(client, name, Some(member), ttl, command, globals).await
+    invite(client, name, Some(member), ttl, None, command, globals).await
 }
 
 /// Describes a member for a dry run. Placeholders stand in for addresses that are not known yet.

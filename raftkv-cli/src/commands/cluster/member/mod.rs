@@ -11,9 +11,10 @@ mod update;
 
 use crate::connection::connect;
 use crate::connection::globals::Globals;
-use crate::failure::Failure;
+use crate::failure::{Code, Failure};
 use clap::{Args, Subcommand};
 use client::{Client, Member, MemberEdit};
+use protocol::health::{Kind, assess};
 
 /// The subcommands of `member`.
 #[derive(Debug, Subcommand)]
@@ -49,6 +50,16 @@ pub(crate) async fn run(command: MemberCommand, globals: &Globals) -> Result<(),
         MemberCommand::Promote(arguments) => change::run(arguments, MemberEdit::Promote, globals).await,
         MemberCommand::Remove(arguments) => change::run(arguments, MemberEdit::Remove, globals).await,
     }
+}
+
+/// A new member inherits the restrictions of one member, so they must be those of all members.
+async fn check_restrictions(client: &Client) -> Result<(), Failure> {
+    let verdict = assess(&client.observe_nodes(&client.cluster_status().await?).await, 0);
+    let Some(problem) = verdict.problems.into_iter().find(|it| it.kind == Kind::RestrictionsDiffer) else {
+        return Ok(());
+    };
+    let cause = format!("a new member could admit clients that the cluster refuses, because {}", problem.message);
+    Err(Failure::new(Code::Unsafe, cause).with_next(problem.next.unwrap_or_default()))
 }
 
 /// Returns the member with this name or ID.

@@ -8,16 +8,17 @@ use super::add::{add_with_directory, check_directories};
 use super::change::{apply, names, show};
 use super::invite::{new_member, print_join_command};
 use super::{replacement_record, resolve_member};
-use crate::commands::access::token::{invitations, revoke_invitation};
 use crate::connection::connect;
 use crate::connection::globals::Globals;
 use crate::failure::{Code, Failure};
 use crate::options::{self};
 use crate::output::print_stderr;
 use crate::quoting::quoted;
+use crate::tokens::invitations;
 use clap::Args;
 use client::{Client, Member, MemberChange, MemberEdit, NewMember, Quorum, check_absent};
 use pki::invitation::InvitedMember;
+use protocol::proto::control::RecordChange;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -86,13 +87,16 @@ pub(super) async fn run(arguments: ReplaceArguments, globals: &Globals) -> Resul
     if let Some(learner) = &new {
         check_addresses(learner, &arguments)?;
     }
+    if new.is_none() {
+        super::check_restrictions(&client).await?;
+    }
     if arguments.dry_run {
         // An earlier attempt that has added the member has also written its directory.
         check_directories(arguments.ca_dir.as_deref(), arguments.out.as_deref().filter(|_| new.is_none()))?;
         return dry_run(&client, &old, new.as_ref(), &arguments, globals).await;
     }
     provision(&client, &arguments, new.is_some(), globals).await?;
-    // A full store rejects the record, but it must not prevent a replacement.
+    // In format 8, a full store rejects the record, but that must not prevent a replacement.
     if let Err(error) = replacement_record::write(&client, &old, name, arguments.ttl).await {
         print_stderr(&format!(
             "warning: cannot record the replacement, so repeating this command after it has completed will fail: {error}"
@@ -229,8 +233,8 @@ async fn settled_members(client: &Client) -> Result<Vec<Member>, Failure> {
     if let Err(error @ client::Error::Unavailable { .. }) = client.change_members(Vec::new(), true).await {
         return Err(error.into());
     }
-    // A linearizable read brings the node that serves the next request up to date.
-    client.get(pki::invitation::KEYS).await?;
+    // A linearizable read of any key brings the node that serves the next request up to date.
+    client.get("members").await?;
     Ok(client.member_list().await?)
 }
 
@@ -238,7 +242,7 @@ async fn clean_up(client: &Client, arguments: &ReplaceArguments, globals: &Globa
     // Each interrupted attempt has left an unused token behind.
     for (id, row) in invitations(client).await? {
         if row.token.name == arguments.new && row.member.is_some() && row.used_by.is_none() {
-            revoke_invitation(client, &id).await?;
+            client.change_record(RecordChange::removal(pki::invitation::record_of(&id))).await?;
         }
     }
     connect::close_session(client, globals).await;

@@ -2,24 +2,27 @@
 //!
 //! The cluster forgets the name of a removed member. Without this record, `member replace` could not
 //! tell the repetition of a completed replacement, which succeeds, from a misspelled name, which is
-//! an error. The record is a key that expires by itself.
+//! an error. The record is dropped some time after it has expired.
 
-use client::{Client, Error, Get, LEASE_TTL_MAX, Member, Put};
+use client::{Client, Error, LEASE_TTL_MAX, Member};
+use protocol::proto::control::RecordChange;
 use std::time::Duration;
 
-/// The prefix of the keys. The rest of a key is the name of the new member.
-const KEYS: &str = ".raftkv/replacements/";
+/// The prefix of the records. The rest of a name is the name of the new member.
+const RECORDS: &str = "replacements/";
 /// How long a record outlives the longest wait of the command.
 const RETENTION: Duration = Duration::from_secs(86_400);
 
 /// Records that `new` is going to replace `old` within the time `wait`.
 pub(super) async fn write(client: &Client, old: &Member, new: &str, wait: Duration) -> Result<(), Error> {
-    let put = Put::new(format!("{KEYS}{new}"), format!("{} {}", old.id, old.name));
-    client.put(put.ttl((wait + RETENTION).min(LEASE_TTL_MAX))).await.map(drop)
+    let ttl = (wait + RETENTION).min(LEASE_TTL_MAX);
+    client
+        .change_record(RecordChange::write(format!("{RECORDS}{new}"), format!("{} {}", old.id, old.name), Some(ttl)))
+        .await
 }
 
 /// Returns whether `new` was recorded as the replacement of the member with the name or ID `old`.
 pub(super) async fn exists(client: &Client, old: &str, new: &str) -> Result<bool, Error> {
-    let record = client.get(Get::new(format!("{KEYS}{new}"))).await?.kv;
-    Ok(record.is_some_and(|kv| kv.value.splitn(2, |byte| *byte == b' ').any(|part| part == old.as_bytes())))
+    let record = client.records(RECORDS).await?.remove(new);
+    Ok(record.is_some_and(|value| value.splitn(2, |byte| *byte == b' ').any(|part| part == old.as_bytes())))
 }

@@ -10,6 +10,7 @@ mod selection;
 use crate::connection::connect;
 use crate::connection::globals::Format;
 use crate::connection::globals::Globals;
+use crate::etcd::access::check_import;
 use crate::etcd::copy_in::copy_in;
 use crate::etcd::{Etcd, EtcdOptions};
 use crate::failure::{Code, Failure};
@@ -77,7 +78,7 @@ const STDIN_ARGUMENT: StdinArgument =
 /// locks and elections, keys that were put with --ttl, and keys of Consul's sessions and locks.
 /// --leased imports them without a lease.
 ///
-/// Keys under .raftkv/ are never imported, because they could bring back a revoked token.
+/// Before format 9, keys under .raftkv/ are not imported, because they could bring back a revoked token.
 ///
 /// Prints the number of imported key-value pairs. At the first error, or on Ctrl-C, the import
 /// stops and reports how many pairs were certainly imported. It is safe to import the same file
@@ -166,6 +167,9 @@ pub(crate) struct ImportArguments {
     /// Put this prefix before each key of the file; the opposite of `export --strip-prefix`
     #[arg(long, value_name = "PREFIX")]
     pub(crate) add_prefix: Option<OsString>,
+    /// Copy from etcd even if this cluster has no access control, although etcd has
+    #[arg(long, requires = "from_etcd", conflicts_with_all = FILE_OPTIONS)]
+    pub(crate) allow_open: bool,
     #[command(flatten)]
     pub(crate) etcd: EtcdOptions,
 }
@@ -192,6 +196,9 @@ pub(crate) async fn run(arguments: ImportArguments, globals: &Globals) -> Result
         let etcd = Etcd::connect(endpoints, &arguments.etcd, globals.timeout, "raftkv-cli import --from-etcd ENDPOINT")
             .await?;
         let range = arguments.prefix.map_or_else(Range::all, |prefix| Range::prefix(bytes_of(prefix)));
+        if !arguments.allow_open {
+            check_import(&client, &etcd).await?;
+        }
         let copied = copy_in(client.clone(), etcd, range, arguments.follow, arguments.prune).await;
         connect::close_session(&client, globals).await;
         return copied?.print(globals.output, false);
@@ -200,7 +207,9 @@ pub(crate) async fn run(arguments: ImportArguments, globals: &Globals) -> Result
     let implied = arguments.file.is_none().then(|| file.try_clone().ok()).flatten();
     let bytes_total = file.metadata().ok().filter(|metadata| metadata.is_file()).map(|metadata| metadata.len());
     let bar = progress(bytes_total);
-    let (receiver, reader) = spawn_reader(bar.wrap_read(file), options, selection(&arguments));
+    let mut selection = selection(&arguments);
+    selection.skips_own_keys = client.reserves_own_keys().await?;
+    let (receiver, reader) = spawn_reader(bar.wrap_read(file), options, selection);
     interrupt::listen()?;
     let outcome = Import::new(client.clone()).run(receiver, &bar, interrupt::interrupted()).await;
     bar.finish_and_clear();

@@ -2,8 +2,8 @@
 
 use crate::formats::import::Pair;
 use crate::output::{print_stderr, printable};
-use crate::own_keys::OwnKeys;
 use crate::quoting::quoted;
+use protocol::access::records::KEYS_OF_FORMAT_8;
 use std::collections::HashSet;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -22,7 +22,9 @@ pub(super) struct Selection {
     /// The number of keys with the prefix that were skipped because they had a lease.
     pub(super) leased: u64,
     without_prefix: u64,
-    own_keys: OwnKeys,
+    /// Whether a key could be taken for a token.
+    pub(super) skips_own_keys: bool,
+    own_keys: u64,
     /// The hashes of the first keys.
     seen: HashSet<u64>,
     repetitions: u64,
@@ -38,7 +40,8 @@ impl Selection {
             selected: 0,
             leased: 0,
             without_prefix: 0,
-            own_keys: OwnKeys::default(),
+            skips_own_keys: false,
+            own_keys: 0,
             seen: HashSet::new(),
             repetitions: 0,
             first_repeated: None,
@@ -51,11 +54,11 @@ impl Selection {
             self.without_prefix += 1;
             return false;
         }
-        let key_in_file = pair.key.clone();
         if !self.added_prefix.is_empty() {
             pair.key = [self.added_prefix.as_bytes(), &pair.key].concat().into();
         }
-        if self.own_keys.skip(&key_in_file) || self.own_keys.skip(&pair.key) {
+        if self.skips_own_keys && pair.key.starts_with(KEYS_OF_FORMAT_8.as_bytes()) {
+            self.own_keys += 1;
             false
         } else if pair.would_outlive_lease() && !self.includes_leased {
             self.leased += 1;
@@ -89,11 +92,16 @@ impl Selection {
         if self.without_prefix > 0 {
             let prefix = quoted(&self.prefix);
             print_stderr(&format!("keys skipped because they do not begin with {prefix}: {}", self.without_prefix));
-            if self.selected + self.leased + self.own_keys.skipped == 0 && self.added_prefix.is_empty() {
+            if self.selected + self.leased + self.own_keys == 0 && self.added_prefix.is_empty() {
                 print_stderr("tip: --prefix selects keys; --add-prefix puts a prefix before each key");
             }
         }
-        self.own_keys.report();
+        if self.own_keys > 0 {
+            print_stderr(&format!(
+                "keys skipped because format 8 keeps tokens under {KEYS_OF_FORMAT_8}: {}",
+                self.own_keys
+            ));
+        }
         if self.leased > 0 {
             print_stderr(&format!(
                 "keys skipped because they were attached to a lease: {} (--leased imports them as permanent keys)",

@@ -5,8 +5,8 @@
 //! watches and keep-alives still work.
 
 use super::members::{Answer, CALL_TIME_MAX, Members, RETRY_PAUSE, has_lost_connection};
+use crate::etcd::Etcd;
 use crate::etcd::connection::is_transient;
-use crate::etcd::{Etcd, OWN_PREFIX};
 use crate::failure::{Code, Failure};
 use etcd_api::etcdserverpb::alarm_request::AlarmAction;
 use etcd_api::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType, DeleteRangeRequest, DeleteRangeResponse};
@@ -20,6 +20,9 @@ use tonic::Status;
 const LIFT_TIME_MAX: Duration = Duration::from_secs(15);
 /// The same for a member that refuses connections, which a service manager may restart.
 const RESTART_TIME_MAX: Duration = Duration::from_secs(3);
+
+/// A key that no program has, so that deleting it does no harm if the fence has no effect.
+const PROBED_KEY: &[u8] = b".raftkv/";
 
 impl Members {
     /// Lifts the fences of abandoned attempts. Returns whether an alarm still keeps etcd from writing.
@@ -54,7 +57,7 @@ impl Members {
 pub(super) async fn raise(etcd: &Etcd, fence: u64) -> Result<(), Failure> {
     let etcd = etcd.with_timeout(CALL_TIME_MAX);
     set_alarm(&etcd, AlarmAction::Activate, fence).await.map_err(|status| etcd.failure(&status))?;
-    let request = DeleteRangeRequest { key: OWN_PREFIX.into(), ..DeleteRangeRequest::default() };
+    let request = DeleteRangeRequest { key: PROBED_KEY.into(), ..DeleteRangeRequest::default() };
     match etcd.call::<_, DeleteRangeResponse>("KV/DeleteRange", request).await {
         Err(status) if status.message().contains("corrupt cluster") => Ok(()),
         Err(status) => Err(etcd.failure(&status)),

@@ -8,6 +8,7 @@ mod stop_command;
 pub(super) use members::Members;
 
 use super::destination::send;
+use super::passwords::PasswordCheck;
 use super::transfer::Transfer;
 use crate::etcd::Etcd;
 use crate::etcd::access::Access;
@@ -32,7 +33,7 @@ pub(super) struct CutOver<'a> {
     members: Members,
     stop_command: Option<&'a str>,
     /// The transfer with the users that were copied, for an attempt that this process begins.
-    transfer: Option<(&'a mut Transfer, &'a Access)>,
+    transfer: Option<(&'a mut Transfer, &'a Access, PasswordCheck)>,
     stopper: Option<Stopper>,
     fenced_at: Option<Instant>,
     pause: Option<Duration>,
@@ -70,8 +71,13 @@ impl<'a> CutOver<'a> {
         }
     }
 
-    pub(super) fn copying(self, transfer: &'a mut Transfer, access: &'a Access) -> CutOver<'a> {
-        CutOver { transfer: Some((transfer, access)), ..self }
+    pub(super) fn copying(
+        self,
+        transfer: &'a mut Transfer,
+        access: &'a Access,
+        passwords: PasswordCheck,
+    ) -> CutOver<'a> {
+        CutOver { transfer: Some((transfer, access, passwords)), ..self }
     }
 
     pub(super) async fn run(mut self, mut coordinator: Coordinator) -> Result<Ended, Failure> {
@@ -124,24 +130,24 @@ impl<'a> CutOver<'a> {
     }
 
     async fn copy_last_changes(&mut self) -> Result<u64, Failure> {
-        let (transfer, access) = self.transfer.as_mut().expect("only a process with a transfer begins an attempt");
-        let scope = transfer.scope.clone();
+        let (transfer, access, passwords) =
+            self.transfer.as_mut().expect("only a process with a transfer begins an attempt");
         let copy = async {
             transfer.catch_up().await?;
             transfer.synchronize_leases(true).await
         };
         // The alarm does not keep users and roles from being changed.
         let check_access = async {
-            match access.is_outdated(self.etcd).await? {
+            match access.is_outdated(self.etcd).await? || passwords.have_changed(self.etcd).await? {
                 true => Err(Failure::new(
                     Code::PreconditionFailed,
-                    "etcd's users or roles have changed during the cut-over",
+                    "etcd's users, roles or passwords have changed during the cut-over",
                 )
                 .with_next("check that an administrator has made that change, and run the command again")),
                 false => Ok(()),
             }
         };
-        let all = async { tokio::try_join!(copy, check_access, scope.check_own_keys(self.etcd)) };
+        let all = async { tokio::try_join!(copy, check_access) };
         in_time(self.fenced_at.expect("the fence comes first"), all).await?;
         // The feed would report each failure to reconnect to the stopped etcd.
         transfer.feed = None;

@@ -8,7 +8,7 @@ use crate::etcd::migrate::{Goal, Plan, passwords, users};
 use crate::etcd::{Etcd, format_count, format_names, snapshot};
 use crate::failure::Failure;
 use client::{Client, Permission};
-use protocol::access_limits::{BYTES_MAX, NAME_BYTES_MAX, ROLE_PERMISSIONS_MAX, ROW_BYTES, USER_ROLES_MAX};
+use protocol::access::limits::{BYTES_MAX, NAME_BYTES_MAX, ROLE_PERMISSIONS_MAX, ROW_BYTES, USER_ROLES_MAX};
 use protocol::migration::notes::COPIED;
 use protocol::proto::control::NodeSettings;
 
@@ -45,7 +45,9 @@ impl Preflight {
         let counts = [(definitions.users.len(), "user"), (definitions.roles.len(), "role")];
         let [users, roles] = counts.map(|(count, what)| format_count(count as u64, what));
         let copied = format!("{users} and {roles} are copied");
+        let mut extra = client.users().await?;
         match (access.status.is_enabled, own.enabled) {
+            (false, true) if users::opens(&access, &extra) => self.ok(format!("etcd has no access control, so it is disabled here too; {copied}")),
             (true, _) => self.ok(format!("etcd has access control, which is enabled here too; {copied}")),
             (false, true) => self.warning("etcd has no access control, but this cluster has; give each program a user, or run `raftkv-cli auth disable`"),
             (false, false) => self.ok(format!("etcd has no access control; {copied}")),
@@ -61,10 +63,12 @@ impl Preflight {
             self.error(format!("--certificate-users names users that etcd does not have: {}", format_names(&unknown)));
         }
         self.check_passwords(etcd, plan, notes, &access).await;
-        let mut extra = client.users().await?;
         if access.status.is_enabled && !own.enabled && extra.iter().any(|it| it.name == own.own_name && it.has_password)
         {
             self.exposure(plan, &format!("your user becomes an administrator, but has a password that any client could have set; run `raftkv-cli user password {} --remove`", own.own_name));
+        }
+        if let Some(cause) = users::open_credentials(client, &access, &own).await? {
+            self.exposure(plan, &format!("{cause}; revoke them"));
         }
         // A user who was copied earlier and has left etcd since is deleted.
         extra.retain(|it| !access.has_user(&it.name) && it.name != own.own_name && !notes.has(COPIED, &it.name));
@@ -87,8 +91,7 @@ impl Preflight {
         let available = snapshot::probe(etcd).await;
         let names = passwords::unverified(access, notes, etcd, plan);
         match available {
-            Ok(()) if access.status.revision.is_some() => self.ok("passwords are copied from a snapshot of etcd"),
-            Ok(()) => self.warning("passwords are copied from a snapshot of etcd, but this version of etcd does not report changes of them; change no password while the cut-over runs"),
+            Ok(()) => self.ok("passwords are copied from a snapshot of etcd"),
             Err(_) if names.is_empty() => {}
             Err(cause) => self.warning(format!(
                 "passwords cannot be copied, because {cause}; after the copy, set them again with `raftkv-cli user password NAME` for: {}",
@@ -111,9 +114,12 @@ impl Preflight {
         if is_required && let Some(names) = names_of(nodes, is_open) {
             self.exposure(plan, &format!("etcd requires a client certificate, but clients without one can connect to {names}; remove the settings api.insecure_…"));
         }
-        self.guards.bars_other_users = !plan.allow_open;
-        self.guards.login_needs_certificate = is_required && !plan.allow_open;
-        if !is_guarded || plan.allow_open || !nodes.iter().any(|node| node.settings.has_client_ca) {
+        if is_required && !self.unchecked.is_empty() {
+            let names = self.unchecked.join(", ");
+            self.unknown(plan, &format!("etcd requires a client certificate, and it is unknown which clients {names} would admit; start every node"));
+        }
+        self.guards.login_needs_certificate = is_required;
+        if !is_guarded || !nodes.iter().any(|node| node.settings.has_client_ca) {
             return Ok(());
         }
         let ignores_names = match &plan.options.etcd_cert {
@@ -134,7 +140,7 @@ impl Preflight {
             Some(true) => self.ok("etcd does not treat the name in a certificate as a user, and neither will this cluster"),
             Some(false) => {}
             None if !plan.certificate_users.is_empty() => {}
-            None => self.exposure(plan, "a certificate from tls.api_client_ca will act as the user that it names, and this command cannot tell whether etcd allows that; give --etcd-cert a certificate with a common name"),
+            None => self.unknown(plan, "a certificate from tls.api_client_ca will act as the user that it names, and this command cannot tell whether etcd allows that; give --etcd-cert a certificate with a common name"),
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 use super::{Node, Preflight, least};
 use crate::etcd::migrate::LONG_HISTORY;
 use crate::etcd::pairs::Pairs;
-use crate::etcd::{Etcd, format_count, is_own_key, leases, progress};
+use crate::etcd::{Etcd, format_count, leases, progress};
 use crate::failure::Failure;
 use crate::output::{human_bytes, printable};
 use bytes::Bytes;
@@ -24,7 +24,6 @@ struct Sizes {
     /// The length of the longest key and of the longest value, each with its key.
     longest_key: (u64, Bytes),
     longest_value: (u64, Bytes),
-    own_keys: u64,
     keys_by_lease: HashMap<i64, u64>,
 }
 
@@ -34,7 +33,7 @@ impl Preflight {
         for id in leases::list(etcd).await?.unwrap_or_default() {
             sizes.keys_by_lease.entry(id).or_default();
         }
-        let Sizes { keys, bytes, longest_key, longest_value, own_keys, keys_by_lease } = sizes;
+        let Sizes { keys, bytes, longest_key, longest_value, keys_by_lease } = sizes;
         let (errors, leases) = (self.errors(), keys_by_lease.len() as u64);
         let least = |limit: fn(&NodeSettings) -> u64| least(nodes, limit);
         let (lease, lease_keys) =
@@ -78,12 +77,6 @@ impl Preflight {
         let without_keys = keys_by_lease.values().filter(|keys| **keys == 0).count();
         if without_keys > MANY_LEASES {
             self.warning(format!("etcd has {without_keys} leases without keys; a cut-over reads each of them while writes are paused, and fails after five seconds"));
-        }
-        if own_keys > 0 {
-            self.error(format!(
-                "etcd has {} under .raftkv/, where raftkv keeps its tokens; delete them",
-                format_count(own_keys, "key")
-            ));
         }
         if self.errors() == errors {
             let (keys, leases) = (format_count(keys, "key"), format_count(leases, "lease"));
@@ -131,7 +124,6 @@ async fn measure(etcd: &Etcd, range: &Range) -> Result<Sizes, Failure> {
             }
         }
         (sizes.keys, sizes.bytes) = (sizes.keys + 1, sizes.bytes + key_bytes + value_bytes);
-        sizes.own_keys += u64::from(is_own_key(&kv.key));
         if kv.lease != 0 {
             *sizes.keys_by_lease.entry(kv.lease).or_default() += 1;
         }

@@ -1,6 +1,6 @@
 //! Compares the settings of etcd with those of this cluster, and names those that could not be determined.
 
-use super::configuration::{Configuration, Knowledge};
+use super::configuration::{Configuration, SAVE_THE_PROCESS};
 use super::{Node, Preflight, names_of};
 use crate::etcd::Etcd;
 use crate::etcd::migrate::Plan;
@@ -11,11 +11,10 @@ const UNSUPPORTED: [(&str, &str); 2] = [
     ("listen-metrics-urls", "scrape /metrics on the API port instead, or on node.listen_http"),
     ("cipher-suites", "raftkv offers only cipher suites with ECDHE and authenticated encryption"),
 ];
-const GIVE_THE_FILE: &str = "give its environment file or YAML configuration with --etcd-config";
 
 impl Preflight {
     pub(super) fn check_flags(&mut self, etcd: &Etcd, plan: &Plan, nodes: &[Node], known: &Configuration) {
-        self.report_knowledge(etcd, plan, nodes, known);
+        self.report_knowledge(etcd, plan, known);
         self.check_revocations(plan, nodes, known);
         if known.serves_v2() {
             self.warning("etcd has --enable-v2, which has no equivalent; programs that use the v2 API will fail, and its keys are not copied");
@@ -46,46 +45,26 @@ impl Preflight {
         }
     }
 
-    fn report_knowledge(&mut self, etcd: &Etcd, plan: &Plan, nodes: &[Node], known: &Configuration) {
-        let reason = match known.knowledge {
-            Knowledge::Complete => {
-                let member = etcd.target().authority();
-                return self.ok(format!(
-                    "the settings of etcd's member at {member} are known; the others are assumed to be alike"
-                ));
-            }
-            Knowledge::CommandLine => "etcd may have variables in addition to its command line",
-            Knowledge::Partial if plan.etcd_files.is_empty() => "etcd has settings outside its command line",
-            Knowledge::Partial => {
-                "etcd has settings that are neither on its command line nor in the files of --etcd-config"
-            }
-            Knowledge::Hidden => "etcd shows its command line only on another listener",
-            Knowledge::Nothing => "etcd does not show its command line",
-        };
-        let subjects = [
-            ("a certificate revocation list", self.needs_certificate && !known.is_set("client-crl-file")),
-            ("further listeners", known.listen_urls().is_none()),
-            ("other limits on requests", known.value("max-request-bytes").and(known.value("max-txn-ops")).is_none()),
-            ("other settings that need attention", true),
-        ];
-        let unknown: Vec<&str> = subjects.into_iter().filter(|(_, is_unknown)| *is_unknown).map(|it| it.0).collect();
-        let text = format!("{reason}, so it is unknown whether it has {}; {GIVE_THE_FILE}", unknown.join(", or "));
-        // An endpoint with only gRPC may just be a proxy, so it counts only if etcd's certificates will be accepted.
-        let is_at_risk = known.knowledge == Knowledge::Hidden && nodes.iter().any(|node| node.settings.has_client_ca);
-        if (known.knowledge == Knowledge::Partial || is_at_risk) && subjects[0].1 {
-            self.exposure(plan, &text)
-        } else {
-            self.warning(text)
+    fn report_knowledge(&mut self, etcd: &Etcd, plan: &Plan, known: &Configuration) {
+        match known.gap {
+            // A client that this member refuses may be admitted by another, but then it gains nothing here.
+            None => self.ok(format!("the settings of etcd's member at {} are known", etcd.target().authority())),
+            Some(gap) if self.needs_certificate => self.unknown(plan, &format!(
+                "{gap}, so it is unknown whether it has a certificate revocation list or admits only certain names; {SAVE_THE_PROCESS}"
+            )),
+            Some(gap) => self.warning(format!(
+                "{gap}, so it is unknown whether it has further listeners or other settings that need attention; {SAVE_THE_PROCESS}"
+            )),
         }
     }
 
     fn check_revocations(&mut self, plan: &Plan, nodes: &[Node], known: &Configuration) {
         let flag = "client-crl-file";
-        if !known.is_set(flag) {
+        if !known.is_set(flag) && plan.etcd_lists.is_none() {
             return;
         }
         let file = known.local_path(flag).and_then(|path| small_file::read(&path).ok());
-        let digests = file.and_then(|bytes| revocation_list::digests_of(&bytes).ok());
+        let digests = file.and_then(|bytes| revocation_list::digests_of(&bytes).ok()).or(plan.etcd_lists.clone());
         let lacks_list = |lists: &[bytes::Bytes]| match &digests {
             Some(digests) => digests.iter().any(|digest| lists.iter().all(|list| list[..] != digest[..])),
             None => lists.is_empty(),
@@ -94,7 +73,7 @@ impl Preflight {
             self.exposure(plan, &format!("etcd has --{flag}, but that list is not in effect on {names}, so revoked certificates would work again; set tls.crl to a copy of the file"));
         } else if !self.unchecked.is_empty() {
             let names = self.unchecked.join(", ");
-            self.exposure(
+            self.unknown(
                 plan,
                 &format!(
                     "etcd has --{flag}, and it is unknown whether that list is in effect on {names}; start every node"
@@ -103,7 +82,7 @@ impl Preflight {
         } else if digests.is_some() {
             self.ok("every node has etcd's certificate revocation list");
         } else {
-            self.warning(format!("etcd has --{flag}, which this command cannot read; check that tls.crl is a copy of that file on every node"));
+            self.unknown(plan, &format!("etcd has --{flag}, which this command cannot read, so it is unknown whether the nodes have that list; give a copy of the file with --etcd-crl"));
         }
     }
 }

@@ -76,7 +76,7 @@ impl Preflight {
             has_finished: false,
             scope,
             source: Source::default(),
-            guards: Guards::default(),
+            guards: Guards { allows_open: plan.allow_open, ..Guards::default() },
             revision: 0,
             has_fragile_fence: false,
             has_tls: false,
@@ -147,6 +147,15 @@ impl Preflight {
             self.warning(text)
         } else {
             self.error(format!("{text}, or accept this with --allow-open"))
+        }
+    }
+
+    /// Reports that this cluster may admit clients that etcd refuses, because the opposite could not be proven.
+    fn unknown(&mut self, plan: &Plan, text: &str) {
+        if plan.allow_unknown {
+            self.warning(text)
+        } else {
+            self.error(format!("{text}, or accept this with --allow-unknown"))
         }
     }
 

@@ -73,12 +73,6 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Returns the current line with the lines on which a backslash continues it.
-    pub(crate) fn continued_line(&self) -> &'a str {
-        let mut lines = self.rest.match_indices('\n').map(|(end, _)| &self.rest[..end]);
-        lines.find(|lines| !lines.ends_with('\\')).unwrap_or(self.rest)
-    }
-
     pub(crate) fn skip(&mut self, bytes: usize) {
         let (skipped, rest) = self.rest.split_at(bytes);
         self.line += skipped.matches('\n').count() as u64;

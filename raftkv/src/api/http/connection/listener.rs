@@ -486,7 +486,8 @@ mod tests {
             let client = authority.issue_client("ci", validity).unwrap();
             let paths = CredentialPaths { authority: "ca".into(), certificate: "crt".into(), key: "key".into() };
             let contents = [authority.certificate_pem(), &own.certificate_pem, &own.key_pem].map(str::as_bytes);
-            let (_, tls) = watch::channel(https_config(&cluster, &paths, contents, None, Default::default()).unwrap());
+            let (_, tls) =
+                watch::channel(https_config(&cluster, &paths, contents, None, Default::default()).unwrap().0);
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
             let handler = Arc::new(move |connection, request| crate::api::http::route(&router, connection, request));

@@ -34,8 +34,6 @@ const LARGE = 1 << 16;
 const SHOWN_MAX = 100_000;
 /** The maximum number of bytes of a binary value that are shown. */
 const HEX_MAX = 2048;
-/** The prefix of the cluster's own keys. Restoring such a key could bring back a revoked token. */
-const RESERVED = ".raftkv/";
 const NO_TIME = "no time recorded";
 
 /**
@@ -357,7 +355,6 @@ export class ValueView {
 	 * @param {Version} version
 	 */
 	#obstacle(version) {
-		if (this.#key?.startsWith(RESERVED)) return `The cluster's own keys under ${RESERVED} cannot be restored.`;
 		if (this.#current?.lease) return "No value can be restored while the key has a lease, because it may be a lock.";
 		return version.lease ? "A value that had a lease cannot be restored, because the key may be a lock." : null;
 	}

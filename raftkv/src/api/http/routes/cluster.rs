@@ -174,6 +174,7 @@ fn name(command: &Command<'_>) -> &'static str {
         Command::ChangeAccess(_) | Command::DeleteUser { .. } => "change access",
         Command::SetAlarm { .. } => "alarm",
         Command::RevokeCertificates { .. } => "revoke certificates",
+        Command::ChangeRecord(_) => "change record",
         Command::Migrate(_) => "migrate",
         Command::ReplaceSettings(_) => "change settings",
         Command::History(HistoryCommand::SetClock { .. } | HistoryCommand::DisputeClock { .. }) => "set clock",

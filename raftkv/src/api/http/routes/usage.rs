@@ -26,7 +26,8 @@ pub(crate) async fn top(ticket: Ticket, uri: Uri) -> Result<Json<Value>, Problem
 /// Returns the size of a prefix and of its largest folders.
 pub(crate) async fn folders(ticket: Ticket, uri: Uri) -> Result<Json<Value>, Problem> {
     let mut parameters = Parameters::of(&uri)?;
-    let mut request = FoldersRequest { prefix: parameters.bytes("prefix").unwrap_or_default(), from: None };
+    let mut request =
+        FoldersRequest { prefix: parameters.bytes("prefix").unwrap_or_default(), ..FoldersRequest::default() };
     parameters.finish()?;
     let (mut sums, mut total, mut more) =
         (Vec::new(), Folder { prefix: request.prefix.clone(), ..Folder::default() }, false);

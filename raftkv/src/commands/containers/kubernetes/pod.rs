@@ -54,6 +54,9 @@ pub(crate) struct Arguments {
     /// For an encrypted backup: the file that contains the secret key
     #[arg(long, value_name = "FILE", requires = "restore")]
     identity: Option<PathBuf>,
+    /// See `raftkv restore --allow-unknown`
+    #[arg(long, requires = "restore")]
+    allow_unknown: bool,
     #[command(flatten)]
     start: NewStartArguments,
 }
@@ -239,7 +242,15 @@ fn create_node(arguments: &Arguments, issuer: &Issuer, id: u64, situation: &Situ
         }
         Some(file) => {
             let identity = Identity { cluster: cluster.to_owned(), node: NodeId(id) };
-            restore::as_single_node((file, arguments.identity.as_deref()), &arguments.start, &identity, &unfinished)?;
+            let config = NodeArguments { dir: Some(unfinished.clone()), config: None, data_dir: None }.load()?;
+            restore::as_single_node(
+                (file, arguments.identity.as_deref()),
+                arguments.allow_unknown,
+                &arguments.start,
+                &identity,
+                &config,
+                &unfinished,
+            )?;
         }
         None if is_alone => {
             tell(

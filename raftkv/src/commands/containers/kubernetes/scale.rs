@@ -10,11 +10,12 @@ use super::volumes::check_unchanged;
 use super::{REPLICAS, StatefulSet, read_count};
 use crate::commands::{Failure, runtime, tell};
 use anyhow::anyhow;
-use client::{Client, CredentialPaths, Credentials, MemberEdit, NewMember, Put};
+use client::{Client, CredentialPaths, Credentials, MemberEdit, NewMember};
+use protocol::proto::control::RecordChange;
 use raftkv::StartError;
 use raftkv::config::MemberConfig;
 use replica::errors::exit::UNSAFE;
-use replica::maintenance::promotion::promotion_key;
+use replica::maintenance::promotion::promotion_record;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -92,8 +93,8 @@ async fn change_members(
         if let pki::Subject::Client(name) = &credentials.identity().subject { name.clone() } else { String::new() };
     let endpoints = (0..current).map(|ordinal| set.founder(ordinal).client);
     let client = Client::builder().endpoints(endpoints).credentials(credentials).timeout(TIMEOUT).build()?;
-    // After a linearizable read, the node that serves this client has applied all earlier changes.
-    if let Err(error) = client.get(promotion_key("", 0)).await {
+    // After a linearizable read of any key, the node that serves this client has applied all earlier changes.
+    if let Err(error) = client.get("members").await {
         let advice = if error.is_permission() {
             "check the client's Secret, and that its user has the role root"
         } else {
@@ -131,7 +132,9 @@ async fn change_members(
             }
         };
         for id in learners {
-            client.put(Put::new(promotion_key(&status.cluster, id), user.clone())).await?;
+            client
+                .change_record(RecordChange::write(promotion_record(&status.cluster, id), user.clone(), None))
+                .await?;
             tell(&format!("{name} is member {id}, and becomes a voter when it has caught up"));
         }
     }

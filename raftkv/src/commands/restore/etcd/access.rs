@@ -3,18 +3,17 @@
 use super::steps::Steps;
 use crate::commands::Failure;
 use backup::{EtcdAccess, EtcdPermission};
+use pki::FIRST_USER;
 use protocol::formats::printable;
-use protocol::migration::notes::{BARRED, SET};
+use protocol::migration::notes::{BARRED, LOGIN_NEEDS_CERTIFICATE, SET};
 use protocol::migration::passwords::{BCRYPT_COST_MAX, stored_form};
 use protocol::migration::permissions;
 use storage::payload::{AccessChange, AccessRow, Command, MigrationCommand, Permission, Role, User};
 use storage::state::ROOT;
 
-/// The user of the certificate that a restore creates.
-const ADMIN: &str = "admin";
-
-/// Returns notes for the operator.
-pub(super) fn restore(access: &EtcdAccess, steps: &mut Steps) -> Result<Vec<String>, Failure> {
+/// Returns notes for the operator. A snapshot does not show how etcd treated certificates, so the strictest case
+/// applies unless the operator `allows_unknown`.
+pub(super) fn restore(access: &EtcdAccess, allows_unknown: bool, steps: &mut Steps) -> Result<Vec<String>, Failure> {
     let mut rows = Vec::new();
     let mut notes = Vec::new();
     for (name, granted) in &access.roles {
@@ -35,12 +34,31 @@ pub(super) fn restore(access: &EtcdAccess, steps: &mut Steps) -> Result<Vec<Stri
             locked_out.join(", ")
         ));
     }
-    if access.is_enabled && !access.users.contains_key(ADMIN) {
-        rows.push(AccessRow::User(ADMIN.to_owned(), Some(User { password: None, roles: [ROOT.to_owned()].into() })));
+    let mut restrictions = Vec::new();
+    if access.is_enabled && !allows_unknown {
+        restrictions.extend(access.users.keys().map(|name| [BARRED, name].concat()));
+        restrictions.push(LOGIN_NEEDS_CERTIFICATE.to_owned());
+        notes.push(
+            "The snapshot does not show how etcd treated certificates. A login with a password therefore needs a client \
+             certificate too, and a certificate from etcd's CA does not act as a user. If etcd allowed either, restore \
+             with --allow-unknown."
+                .to_owned(),
+        );
+    }
+    if access.is_enabled && !access.users.contains_key(FIRST_USER) {
+        rows.push(AccessRow::User(
+            FIRST_USER.to_owned(),
+            Some(User { password: None, roles: [ROOT.to_owned()].into() }),
+        ));
         // etcd's CA may have issued a certificate with this name, which had no rights there.
-        let barred = [BARRED, ADMIN].concat();
-        steps.require(&Command::Migrate(MigrationCommand::ChangeNotes(vec![(barred.as_bytes(), SET)])))?;
-        notes.push(format!("Access control is enabled, as in etcd. The user {ADMIN} was added, with the role {ROOT}."));
+        restrictions.push([BARRED, FIRST_USER].concat());
+        notes.push(format!(
+            "Access control is enabled, as in etcd. The user {FIRST_USER} was added, with the role {ROOT}."
+        ));
+    }
+    if !restrictions.is_empty() {
+        let set = restrictions.iter().map(|name| (name.as_bytes(), SET)).collect();
+        steps.require(&Command::Migrate(MigrationCommand::ChangeNotes(set)))?;
     }
     if access.is_enabled || !rows.is_empty() {
         steps.require(&Command::ChangeAccess(AccessChange { seen: 0, is_on: access.is_enabled, rows }))?;

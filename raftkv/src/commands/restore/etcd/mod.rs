@@ -111,10 +111,10 @@ impl EtcdSource {
     }
 
     /// Creates a directory with the state, and tells the operator how that state differs from etcd's.
-    pub(super) fn unpack(&self, folder: &Path) -> Result<(), Failure> {
+    pub(super) fn unpack(&self, folder: &Path, allows_unknown: bool) -> Result<(), Failure> {
         let mut steps = Steps::begin(folder)?;
         let mut notes = keys::restore(&self.input, &self.survey, &mut steps, &folder.with_extension("index.tmp"))?;
-        notes.extend(access::restore(&self.access, &mut steps)?);
+        notes.extend(access::restore(&self.access, allows_unknown, &mut steps)?);
         steps.finish()?;
         if self.alarms.contains(&"NOSPACE") {
             notes.push("etcd's alarm NOSPACE was active. It is not restored.".to_owned());

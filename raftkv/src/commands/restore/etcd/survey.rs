@@ -11,7 +11,6 @@ use protocol::kv::{LEASE_TTL_MAX, LEASE_TTL_MIN};
 use protocol::settings::Setting;
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
-use storage::state::OWN_KEYS;
 use xxhash_rust::xxh3::xxh3_128;
 
 /// The maximum [`size`] of a revision with several changes, which is applied in memory as a whole.
@@ -140,9 +139,6 @@ fn problem_of(change: &EtcdChange) -> Option<&'static str> {
         |setting: Setting, bytes: usize| bytes as u64 > setting.default_value() && setting.check(bytes as u64).is_err();
     if change.version == 0 {
         None
-    } else if OWN_KEYS.contains(&change.key) {
-        // Whoever could write such a key in etcd could otherwise create a token for any user.
-        Some("is under .raftkv/, where raftkv keeps its tokens")
     } else if exceeds(Setting::KeyBytesMax, change.key.len()) {
         Some("is longer than any cluster.key_bytes_max allows")
     } else if exceeds(Setting::ValueBytesMax, change.value.len()) {

@@ -1,6 +1,7 @@
 //! Changes alarms, the revocations of certificates, and the settings of the cluster.
 
 pub(super) mod history;
+mod records;
 
 use super::{Run, overlay};
 use crate::payload::{Alarm, KeyRange, StoredSettings};
@@ -9,21 +10,18 @@ use crate::state::error::StateError;
 use crate::state::outcome::Outcome;
 use crate::state::read::walk::At;
 use crate::state::tables::meta::{self, SETTINGS};
-use crate::state::tables::restrictions::{ALARMS, REVOKED};
+use crate::state::tables::restrictions::ALARMS;
 use crate::state::tables::usage::Size;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 impl<E: Engine> Run<'_, E> {
     pub(super) fn revoke_certificates(&mut self, subject: &[u8], time: u64) -> Outcome {
-        let revocations = &self.restrictions.revocations;
+        let revocations = self.access.current.revocations();
         if revocations.len() >= self.thresholds.revocations_max && !revocations.contains_key(subject) {
             return Outcome::RevocationsFull;
         }
-        let latest = Arc::make_mut(self.restrictions).revocations.entry(subject.to_vec()).or_default();
-        *latest = time.max(*latest);
-        let row = latest.to_be_bytes();
-        self.writer.meta(&[REVOKED, subject].concat(), &row);
+        Arc::make_mut(&mut self.access.current).revoke(subject, time, |key, row| self.writer.meta(key, row));
         Outcome::CertificatesRevoked
     }
 
@@ -59,7 +57,7 @@ impl<E: Engine> Run<'_, E> {
         let (range, mut size) = (KeyRange { start: prefix, end: end.as_deref() }, Size::default());
         let known = self.overlay.range(range).map(|(key, slot)| (&key[..], slot));
         overlay::merge(self.engine, range, At::Latest, known, &mut |pair| {
-            size += Size::of(pair.key, Some(pair.value.len()));
+            size += Size::of(pair.key, Some(pair.value.len()), !self.writer.rules.has_records);
             ControlFlow::Continue(())
         })?;
         Ok(size)

@@ -113,7 +113,7 @@ fn users_and_roles_are_the_same_after_a_restart() {
             None => batch.delete(Table::Meta, key),
         });
         engine.write(batch).unwrap();
-        assert_eq!(Access::load(&engine).unwrap(), access);
+        assert_eq!(Access::load(&engine, Rules::of(8)).unwrap(), access);
     };
     let role = Role { permissions: vec![permission("a", None, "r"), permission("b", Some("c"), "w")] };
     let user = User { password: Some("hash".into()), roles: BTreeSet::from(["reader".into(), ROOT.into()]) };

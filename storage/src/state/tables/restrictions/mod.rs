@@ -1,5 +1,4 @@
-//! The alarms, the progress of a migration and the revoked certificates, all of which restrict what
-//! clients may do.
+//! The alarms and the progress of a migration, which restrict what clients may do.
 //!
 //! They are rows of `meta`, which are missing until they are first written:
 //!
@@ -9,7 +8,6 @@
 //! | `migration` | phase (1), source (8), owner (8), steps (8), copied revision (8), the next key to copy |
 //! | `copied-changes` | the latest copied revision whose own changes were copied too (8) |
 //! | `note/NAME` | a note of the migration |
-//! | `revoked/SUBJECT` | the time of the revocation (8) |
 
 pub(crate) mod past;
 
@@ -27,11 +25,10 @@ use std::sync::Arc;
 
 pub(crate) const ALARMS: &[u8] = b"alarms";
 pub(crate) const MIGRATION: &[u8] = b"migration";
-pub(crate) const REVOKED: &[u8] = b"revoked/";
 pub(crate) const COPIED_CHANGES: &[u8] = b"copied-changes";
 pub(crate) const NOTE: &[u8] = b"note/";
 
-/// The alarms, the migration and the revocations of a state.
+/// The alarms and the migration of a state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Restrictions {
@@ -45,8 +42,6 @@ pub struct Restrictions {
     pub copied_changes: u64,
     /// The notes of that migration, by name. They are shared, because each step clones this value.
     pub notes: Arc<BTreeMap<Vec<u8>, Bytes>>,
-    /// The time of each revocation of client certificates, by subject.
-    pub revocations: BTreeMap<Vec<u8>, u64>,
     /// The holds, which restrict compaction, and the revisions that restores have abandoned.
     pub past: Past,
 }
@@ -110,7 +105,6 @@ impl Restrictions {
             copied_changes: copied_changes.transpose()?.unwrap_or(0),
             notes: Arc::new(load_rows(engine, NOTE, |row| Ok(Bytes::copy_from_slice(row)))?),
             past: Past::decode(engine.load(Table::Meta, PAST)?)?,
-            revocations: load_rows(engine, REVOKED, |mut row| take_u64(&mut row))?,
         })
     }
 
@@ -187,7 +181,8 @@ impl Restrictions {
             | Command::RevokeCertificates { .. }
             | Command::Migrate(_)
             | Command::ReplaceSettings(_)
-            | Command::History(_) => None,
+            | Command::History(_)
+            | Command::ChangeRecord(_) => None,
         }
     }
 

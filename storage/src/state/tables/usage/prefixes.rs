@@ -1,7 +1,7 @@
 //! Counts the keys and bytes under each prefix that has a quota.
 //!
-//! Only current keys and values count, and not their history. The keys that raftkv reserves for itself
-//! never count, so that no quota keeps an operator from creating a token.
+//! Only current keys and values count, and not their history. In a format that keeps records in keys,
+//! those keys do not count, so that no quota keeps an operator from creating a token.
 
 use crate::payload::{QuotaKind, Quotas};
 use crate::state::engine::{Batch, Engine, Table};
@@ -27,8 +27,9 @@ pub struct Size {
 
 impl Size {
     /// Returns what a key counts for. A key without a value does not exist.
-    pub(crate) fn of(key: &[u8], value_bytes: Option<usize>) -> Size {
-        let Some(value_bytes) = value_bytes.filter(|_| !OWN_KEYS.contains(key)) else { return Size::default() };
+    pub(crate) fn of(key: &[u8], value_bytes: Option<usize>, reserves_own_keys: bool) -> Size {
+        let is_reserved = reserves_own_keys && OWN_KEYS.contains(key);
+        let Some(value_bytes) = value_bytes.filter(|_| !is_reserved) else { return Size::default() };
         Size { keys: 1, bytes: i64::try_from(key.len() + value_bytes).expect("a value has at most 4 GiB") }
     }
 }

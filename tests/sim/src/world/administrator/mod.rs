@@ -88,9 +88,9 @@ impl World {
         let node = self.leader().filter(|_| self.random.chance(900)).unwrap_or(any);
         self.trace_line(format_args!("administrator: asks node {}: {request:?}", node + 1));
         self.spawn(node, |this| async move {
-            let caller = Caller { api: Api::Maintenance, ..Caller::LOCAL };
-            let Ok(_ticket) = this.gate().enter(caller, Intent::Control(&request)).await else { return };
-            match control::execute(this.service(), &request).await {
+            let caller = Caller { api: Api::Maintenance, ..Caller::local() };
+            let Ok(ticket) = this.gate().enter(caller, Intent::Control(&request)).await else { return };
+            match control::execute(this.service(), &ticket.permissions(), &request).await {
                 Ok(reply) => this.host().in_world(move |world, _| check_reply(world.checks.model(), &reply)),
                 Err(error) => assert!(
                     matches!(error.code(), ErrorCode::Unavailable | ErrorCode::NoSpace),

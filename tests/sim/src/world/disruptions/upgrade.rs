@@ -1,4 +1,4 @@
-//! Rolling upgrades to a future version with the next format, and downgrades.
+//! Rolling upgrades from the format of the last release to the newest format, and downgrades.
 //!
 //! In a run with upgrades, each node begins with one of the two versions. Some restarts change the version,
 //! usually to the new version. Until the cluster switches to the new format, every mix of versions
@@ -6,10 +6,9 @@
 //! must refuse to run and must change nothing, and the new version must keep working.
 
 use crate::faults::FaultKind;
-use crate::settings::NEXT_FORMAT;
 use crate::world::{Phase, World};
 use replica::errors::failure::{InstallError, NodeFailure};
-use storage::format::STATE_FORMAT;
+use storage::format::{STATE_FORMAT, STATE_FORMAT_SERVED};
 use storage::state::StateError;
 
 impl World {
@@ -21,7 +20,7 @@ impl World {
     pub(crate) fn install_versions(&mut self) {
         if self.upgrades_are_on() {
             for node in &mut self.nodes {
-                node.format_max = *self.random.pick(&[STATE_FORMAT, NEXT_FORMAT]);
+                node.format_max = *self.random.pick(&[STATE_FORMAT_SERVED, STATE_FORMAT]);
             }
             if self.nodes.iter().any(|node| node.format_max != self.nodes[0].format_max) {
                 self.counters.count("upgrade: the members began with different formats");
@@ -39,26 +38,27 @@ impl World {
         }
         match self.random.below(10) {
             0..=3 => self.install_newest(node),
-            4 if self.nodes[node].format_max > STATE_FORMAT => {
+            4 if self.nodes[node].format_max > STATE_FORMAT_SERVED => {
                 self.counters.count("upgrade: a node was downgraded");
                 self.trace_line(format_args!("node {}: is downgraded", node + 1));
-                self.nodes[node].format_max = STATE_FORMAT;
+                self.nodes[node].format_max = STATE_FORMAT_SERVED;
             }
             _ => {}
         }
     }
 
     pub(crate) fn install_newest(&mut self, node: usize) {
-        if self.nodes[node].format_max < NEXT_FORMAT {
+        if self.nodes[node].format_max < STATE_FORMAT {
             self.counters.count("upgrade: a node was upgraded");
             self.trace_line(format_args!("node {}: is upgraded", node + 1));
-            self.nodes[node].format_max = NEXT_FORMAT;
+            self.nodes[node].format_max = STATE_FORMAT;
         }
     }
 
     /// Restarts the next node with the new version.
     pub(crate) fn upgrade(&mut self) {
-        let older: Vec<usize> = self.active_nodes().filter(|node| self.nodes[*node].format_max < NEXT_FORMAT).collect();
+        let older: Vec<usize> =
+            self.active_nodes().filter(|node| self.nodes[*node].format_max < STATE_FORMAT).collect();
         if !older.is_empty() {
             let node = *self.random.pick(&older);
             self.install_newest(node);
@@ -76,7 +76,7 @@ impl World {
         );
         if unknown {
             assert!(
-                self.nodes[node].format_max < NEXT_FORMAT,
+                self.nodes[node].format_max < STATE_FORMAT,
                 "node {}: the newest version does not support the format",
                 node + 1
             );

@@ -13,7 +13,7 @@ use protocol::proto::client::ErrorCode;
 use raft::LogIndex;
 use replica::gate::{Caller, Intent, Operation};
 use replica::maintenance::audit::{self, Auditor, OwnKey};
-use replica::serving::access::Requester;
+use replica::serving::access::Permissions;
 use replica::serving::refusal::Refusal;
 use replica::serving::runtime::Runtime;
 use std::sync::Arc;
@@ -55,13 +55,13 @@ impl TaskNode {
     }
 
     async fn switch_auditing(self, interval_ms: Option<u64>) -> Result<(), Refusal> {
-        self.gate().enter(Caller::LOCAL, Intent::Route(Operation::EnableAudit)).await?;
+        self.gate().enter(Caller::local(), Intent::Route(Operation::EnableAudit)).await?;
         audit::set_auditing(&self, interval_ms, Bytes::from_static(b"a simulated secret")).await
     }
 
     async fn request_receipt(self, key: Bytes, revision: u64) -> Result<(), Refusal> {
         let request = Attest { key: key.clone(), revision: Some(revision) };
-        let attested = audit::attest(&self, Requester::Node, request).await;
+        let attested = audit::attest(&self, Permissions::of_node(), request).await;
         // A follower may have applied this revision before the leader has.
         let is_unknown = attested.as_ref().is_err_and(|refusal| refusal.code() == ErrorCode::FutureRevision);
         assert!(!is_unknown, "a receipt is refused because the leader lacks revision {revision}, which was applied");

@@ -1,24 +1,28 @@
 //! Learners that the leader promotes by itself, as it does for nodes that have joined with a token.
 
-use super::OPERATOR;
 use crate::settings::CLUSTER;
-use crate::workload::user_name;
+use crate::workload::{OPERATOR, user_name};
 use crate::world::node::tasks::TaskNode;
 use crate::world::{Phase, World};
 use protocol::proto::client::ErrorCode;
 use protocol::proto::client::member_edit::Kind;
+use protocol::proto::control::{RecordChange, request::Kind as Control};
 use protocol::{Request, Response};
 use raft::NodeId;
 use replica::consensus::driver::MemberEdit;
 use replica::maintenance::Maintainer;
-use replica::maintenance::promotion::{promote_learners, promotion_key};
-use replica::serving::access::Requester;
+use replica::maintenance::promotion::{promote_learners, promotion_record};
+use replica::serving::access::Permissions;
 
 impl World {
     /// Sometimes requests the promotion of a learner that has just been added.
     pub(crate) fn invite(&mut self, node: usize, learner: NodeId) {
         if self.may_write_own_keys() && self.random.chance(400) {
-            self.put_as_operator(node, promotion_key(CLUSTER, learner.0), user_name(OPERATOR));
+            let request = RecordChange::write(promotion_record(CLUSTER, learner.0), user_name(OPERATOR), None);
+            self.spawn(
+                node,
+                |this| async move { drop(this.control_as_operator(Control::ChangeRecord(request)).await) },
+            );
         }
     }
 
@@ -30,10 +34,10 @@ impl World {
 
     /// Whether a requested promotion is possible, but has not happened.
     pub(crate) fn awaits_promotion(&self) -> bool {
-        let model = self.checks.model();
+        let records = self.checks.model().records();
         let membership = self.checks.membership();
         let is_due = |id: &NodeId| {
-            model.at(promotion_key(CLUSTER, id.0).as_bytes(), model.revision()).is_some()
+            records.contains_key(&promotion_record(CLUSTER, id.0))
                 && self.leaves_an_intact_quorum(membership, &[MemberEdit::Promote(*id)])
         };
         // The operator may have lost the permission.
@@ -44,8 +48,8 @@ impl World {
 impl TaskNode {
     /// Executes a request of the leader's task. A promotion must follow the rule in `disruptions/damage.rs`,
     /// like the operator's changes.
-    pub(crate) async fn call_for_promotion(&self, requester: Requester<'_>, request: Request) -> Response {
-        let Request::MemberChange(change) = &request else { return self.call(requester, request).await };
+    pub(crate) async fn call_for_promotion(&self, sender: Permissions, request: Request) -> Response {
+        let Request::MemberChange(change) = &request else { return self.call(sender, request).await };
         let Some(Kind::Promote(id)) = change.edits[0].kind else { unreachable!("no task sends {change:?}") };
         let may_begin = self.host().ask_world(move |world, node| {
             !matches!(world.phase, Phase::Progress(_)) && world.begin_change(node, &[MemberEdit::Promote(NodeId(id))])
@@ -53,7 +57,7 @@ impl TaskNode {
         if !may_begin.await {
             return Response::error(ErrorCode::Unavailable, "the simulator postpones this change");
         }
-        let response = self.call(requester, request).await;
+        let response = self.call(sender, request).await;
         if matches!(&response, Response::MemberChange(reply) if reply.index > 0) {
             self.host().count("promotion: a learner was promoted");
         }

@@ -11,7 +11,7 @@ use raft::{LogIndex, LogRange};
 use replica::consensus::driver::Input;
 use replica::gate::{Caller, Intent, Operation};
 use replica::maintenance::Maintainer;
-use replica::serving::access::Requester;
+use replica::serving::access::Permissions;
 use replica::serving::runtime::Runtime;
 use replica::serving::service::ServiceHost;
 use replica::serving::{history, undo};
@@ -48,7 +48,7 @@ impl World {
         let Some(log) = self.nodes[node].process.as_ref().map(|process| process.log_reader.clone()) else { return };
         let (after, committed) = (self.backup_place, self.checks.applied_last().0);
         self.spawn(node, move |this| async move {
-            let Ok(_ticket) = this.gate().enter(Caller::LOCAL, Intent::Route(Operation::FollowLog)).await else {
+            let Ok(_ticket) = this.gate().enter(Caller::local(), Intent::Route(Operation::FollowLog)).await else {
                 return;
             };
             let Ok(part) = history::log_part(this.service(), log, LogRequest { backup: 1, after }).await else {
@@ -102,7 +102,7 @@ async fn roll_back(this: &TaskNode, age_ms: u64, pause: Duration) -> Option<()> 
     let (then, now) = (times.revision?, host.state.reader().revision());
     // Some holds expire early. A follower grants none, and the rollback continues without a hold.
     let hold = HoldRequest { range: None, revision: then, id: age_ms % 2, ttl_ms: 2 * age_ms, is_firm: true };
-    let _held = undo::hold(this.service(), Requester::Node, hold.clone()).await;
+    let _held = undo::hold(this.service(), Permissions::of_node(), hold.clone()).await;
     let all = host.ask_world(move |world, _| differences(world.checks.model(), then, now)).await;
     host.sleep(pause).await;
     let (leased, step): (Vec<Difference>, Vec<Difference>) = all.into_iter().partition(Difference::has_lease);
@@ -136,7 +136,7 @@ async fn roll_back(this: &TaskNode, age_ms: u64, pause: Duration) -> Option<()> 
         world.counters.count("rollback: keys were restored");
         world.counters.add("rollback: a key with a lease was skipped", leased.len() as u64);
     });
-    undo::hold(this.service(), Requester::Node, HoldRequest { ttl_ms: 0, ..hold }).await.ok()
+    undo::hold(this.service(), Permissions::of_node(), HoldRequest { ttl_ms: 0, ..hold }).await.ok()
 }
 
 fn differences(model: &Model, then: u64, now: u64) -> Vec<Difference> {

@@ -69,8 +69,6 @@ impl SimEngine {
 }
 
 impl Engine for SimEngine {
-    const FORMAT_MAX: u32 = crate::settings::NEXT_FORMAT;
-
     type Snapshot<'a> = LayeredSnapshot<MemorySnapshot>;
     type Batch<'a> = LayeredBatch;
 

@@ -314,7 +314,8 @@ impl World {
         let answers = process.answers.clone();
         let service_host = process.service.host().clone();
         let source = source_of(client);
-        let caller = Caller { principal: Principal::User(user_name(client).into()), source: Some(source.clone()), api };
+        let caller =
+            Caller { source: Some(source.clone()), ..Caller::new(Principal::User(user_name(client).into()), api) };
         match ask {
             ClientRequest::Call(request) => {
                 Gate::new(process.service.clone()).call(&caller, request, ResponseSender { number, source, answers })
@@ -326,7 +327,7 @@ impl World {
                 };
                 self.spawn(node, move |this| async move {
                     let sender = match this.gate().enter(caller, Intent::Scan(&scan)).await {
-                        Ok(ticket) => this.0.permissions(ticket.requester()),
+                        Ok(ticket) => ticket.permissions(),
                         Err(refusal) => return respond(Err(refusal)),
                     };
                     let host = this.0.host().clone();

@@ -14,7 +14,7 @@ use protocol::proto::client::Member;
 use protocol::{Request, Response};
 use raft::NodeId;
 use replica::maintenance::Maintainer;
-use replica::serving::access::Requester;
+use replica::serving::access::Permissions;
 use replica::serving::runtime::Runtime;
 use replica::serving::service::Service;
 use std::collections::BTreeMap;
@@ -126,8 +126,8 @@ impl Maintainer for TaskNode {
         &self.0
     }
 
-    fn call_here(&self, requester: Requester<'_>, request: Request) -> impl Future<Output = Response> + Send {
-        self.call_for_promotion(requester, request)
+    fn call_here(&self, sender: Permissions, request: Request) -> impl Future<Output = Response> + Send {
+        self.call_for_promotion(sender, request)
     }
 
     async fn request(&self, member: &Member, kind: Kind) -> Result<Bytes, String> {

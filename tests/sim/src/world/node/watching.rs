@@ -172,9 +172,9 @@ impl World {
         let user = user_name(self.watchers[watcher].client);
         let source = Some(source_of(watcher));
         let caller = if self.phase == Phase::Faulty {
-            Caller { principal: Principal::User(user.into()), source, api: Api::Native }
+            Caller { source, ..Caller::new(Principal::User(user.into()), Api::Native) }
         } else {
-            Caller { source, ..Caller::LOCAL }
+            Caller { source, ..Caller::local() }
         };
         let request = request.clone();
         let (id, (open, closed)) = ((watcher, stream), oneshot::channel());

@@ -1,5 +1,6 @@
 //! All events that reach the driver.
 
+use crate::consensus::driver::FileSettings;
 use crate::consensus::driver::{
     AuditEdit, ChangeWaiter, PurgeWaiter, ReadRefusal, RecordWaiter, Symptoms, WriteRefusal,
 };
@@ -12,7 +13,6 @@ use proof::SignedVote;
 use protocol::InboundPermit;
 use protocol::proto::operations::SpaceNeed;
 use protocol::proto::replica::ReplicaMessage;
-use protocol::settings::SettingValues;
 use protocol::sharing::Source;
 use raft::{Entry, LogIndex, LogMark, LogPosition, Membership, Message, NodeId, RepairId, Term};
 use std::sync::Arc;
@@ -59,8 +59,8 @@ pub enum Input {
     PeerFile {
         /// The peer.
         peer: NodeId,
-        /// The values in its file.
-        values: Box<SettingValues>,
+        /// The settings in its file.
+        file: Box<FileSettings>,
     },
     /// A snapshot has replaced the state.
     StateReplaced {

@@ -48,6 +48,8 @@ pub struct FileSettings {
     pub delete_keys_max: u32,
     /// Whether the timeouts in the file apply, even if others are set in the cluster.
     pub ignores_cluster_timeouts: bool,
+    /// Whether the node admits clients without credentials while access control is disabled.
+    pub admits_anonymous: bool,
 }
 
 impl FileSettings {
@@ -68,6 +70,7 @@ impl FileSettings {
         operations::Settings {
             priorities: stored.priorities.clone().into_iter().collect(),
             ignores_cluster_timeouts: self.ignores_cluster_timeouts,
+            admits_anonymous: self.admits_anonymous,
             ..self.values.listed_with(&stored.values)
         }
     }
@@ -108,8 +111,8 @@ pub type SettingsWaiter = Box<dyn FnOnce(Result<LogIndex, SettingsRefusal>) + Se
 pub(in crate::consensus::driver) struct Settings {
     file: FileSettings,
     stored: Arc<StoredSettings>,
-    /// The values in each peer's file, as of its latest attempt to connect.
-    pub(in crate::consensus::driver) peer_files: BTreeMap<NodeId, SettingValues>,
+    /// Each peer's file, as of its latest attempt to connect.
+    pub(in crate::consensus::driver) peer_files: BTreeMap<NodeId, FileSettings>,
     /// The entry of the last change that this node proposed.
     proposed: Option<LogPosition>,
     /// A leader declines the encoded commands of followers with another digest.
@@ -117,6 +120,11 @@ pub(in crate::consensus::driver) struct Settings {
 }
 
 impl Settings {
+    /// Whether this node and all peers that it has heard from admit clients without credentials.
+    pub(in crate::consensus::driver) fn all_admit_anonymous(&self) -> bool {
+        self.peer_files.values().chain([&self.file]).all(|file| file.admits_anonymous)
+    }
+
     pub(in crate::consensus::driver) fn priority(&self, member: NodeId) -> u32 {
         self.stored.priorities.get(&member.0).copied().unwrap_or(PRIORITY_DEFAULT)
     }
@@ -289,7 +297,8 @@ impl<H: Host> Driver<H> {
     fn check_files_match(&self, setting: Setting) -> Result<(), String> {
         let (status, own) = (self.node.status(), self.settings.file.values.of(setting));
         let members = self.settings.peer_files.iter().filter(|(peer, _)| status.membership.contains(**peer));
-        let mut different = members.map(|(peer, file)| (peer, file.of(setting))).filter(|(_, value)| *value != own);
+        let mut different =
+            members.map(|(peer, file)| (peer, file.values.of(setting))).filter(|(_, value)| *value != own);
         let Some((peer, value)) = different.next().filter(|_| setting.must_match()) else { return Ok(()) };
         Err(format!(
             "the members could not connect any more, because {} is {} in the file of node {}, but {} in the file of \

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use raft::{Entry, EntryKind, Instant, LogIndex, LogPosition, LogRange};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
-use storage::payload::{BatchDecoder, BatchItem, Command, LeaseBinding, Put};
+use storage::payload::{BatchDecoder, BatchItem, Command, EncodedCredential, LeaseBinding, Put};
 use storage::state::{AuditRecord, Engine, LeaseStatus, Outcome, Right, StateReader, named_leases};
 
 /// An early response checks the permissions for a lease's keys only up to this total size.
@@ -52,6 +52,7 @@ struct Candidate {
     index: LogIndex,
     id: u64,
     user: Option<String>,
+    credential: Option<EncodedCredential>,
     waiter: SharedWaiter,
 }
 
@@ -138,15 +139,18 @@ impl Hazards {
             Command::Put(_) | Command::Transaction { .. } => named_leases(command, &mut |id| {
                 self.attaching.entry(id).or_default().insert(user.map(str::to_owned));
             }),
-            Command::ChangeAccess(_) | Command::DeleteUser { .. } | Command::Migrate(_) => self.affects_all = true,
+            Command::ChangeAccess(_)
+            | Command::DeleteUser { .. }
+            | Command::Migrate(_)
+            | Command::RaiseFormat { .. }
+            | Command::RevokeCertificates { .. }
+            | Command::ChangeRecord(_) => self.affects_all = true,
             Command::DeleteRange { .. }
             | Command::KeepLeaseAlive { .. }
-            | Command::RaiseFormat { .. }
             | Command::Compact { .. }
             | Command::OpenSession { .. }
             | Command::CloseSession { .. }
             | Command::SetAlarm { .. }
-            | Command::RevokeCertificates { .. }
             | Command::ReplaceSettings(_)
             | Command::History(_) => {}
         }
@@ -174,8 +178,9 @@ impl EarlyRenewals {
     }
 
     fn predict(&self, reader: &StateReader<impl Engine>, candidate: &Candidate) -> Option<(Outcome, u64)> {
-        let &Candidate { index, id, ref user, .. } = candidate;
+        let &Candidate { index, id, ref user, ref credential, .. } = candidate;
         let access = reader.access();
+        access.accepts_command(user.as_deref(), credential.as_ref().map(EncodedCredential::parts)).ok()?;
         if access.is_on() {
             access.may_ask(user.as_deref()?).ok()?;
         }
@@ -235,12 +240,18 @@ impl<H: Host> Driver<H> {
             let Some(entry) = entry.filter(|_| !hazards.affects_all) else { continue };
             let items: Vec<_> = BatchDecoder::new(&entry.payload).collect();
             for (position, waiter) in renewals {
-                if let Ok(BatchItem { user, command: Command::KeepLeaseAlive { id }, .. }) = items[*position]
+                if let Ok(ref item @ BatchItem { user, command: Command::KeepLeaseAlive { id }, .. }) = items[*position]
                     && waiter.lock().is_some()
                     && hazards.spare(id, user)
                 {
                     let user = user.map(str::to_owned);
-                    candidates.push(Candidate { index: *index, id, user, waiter: waiter.clone() });
+                    candidates.push(Candidate {
+                        index: *index,
+                        id,
+                        user,
+                        credential: item.credential.map(|_| item.credential().encode()),
+                        waiter: waiter.clone(),
+                    });
                 }
             }
         }

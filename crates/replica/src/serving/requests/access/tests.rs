@@ -1,7 +1,7 @@
 //! Tests which changes of users and roles are accepted, and their results.
 
 use super::*;
-use crate::serving::access::Requester;
+use crate::serving::access::Sender;
 use raft::{Entry, EntryKind, LogIndex, Membership, Term};
 use storage::payload::{BatchEncoder, Command, EncodedCommand, Put};
 use storage::state::{Bootstrap, Denied, MemoryEngine, Outcome, Right, StateMachine};
@@ -37,7 +37,7 @@ impl Rig {
 
     /// Makes a change, or returns why it is not made.
     fn change(&mut self, change: Change) -> AccessRefusal {
-        let sender = Permissions::of(Requester::User("admin"));
+        let sender = Permissions::of_user("admin");
         let request = wire::AccessChangeRequest { change: Some(change), session: None };
         match LIMITS.access_change(self.0.access(), &sender, &request) {
             Ok(change) => {
@@ -57,7 +57,7 @@ impl Rig {
 
     fn show(&self, user: &str, what: Option<What>) -> Result<wire::AccessShowReply, ErrorCode> {
         let request = wire::AccessShowRequest { what };
-        match show(&self.0.reader(), &Permissions::of(Requester::User(user)), &request) {
+        match show(&self.0.reader(), &Permissions::of_user(user), &request) {
             Ok(Response::AccessShow(reply)) => Ok(reply),
             Err(QueryError::Refused(refused)) => Err(refused.code()),
             other => panic!("{other:?}"),
@@ -154,7 +154,7 @@ fn nonsense_is_refused_before_the_log() {
     let rig = Rig::new();
     let refused = |change: Option<Change>| {
         let request = wire::AccessChangeRequest { change, session: None };
-        match LIMITS.access_change(rig.0.access(), &Permissions::of(Requester::User("admin")), &request) {
+        match LIMITS.access_change(rig.0.access(), &Permissions::of_user("admin"), &request) {
             Err(Unchanged::Refused(refused)) => refused.code(),
             other => panic!("{other:?}"),
         }
@@ -213,12 +213,15 @@ fn a_read_is_checked_against_the_state_that_it_reads() {
     let mut rig = Rig::new();
     rig.change(add("ann", &[]));
     rig.change(enable(true, false));
-    let (reader, ann) = (rig.0.reader(), Permissions::of(Requester::User("ann")));
+    let (reader, ann) = (rig.0.reader(), Permissions::of_user("ann"));
     let may = |access: &Access, user: &str| access.may_use(user, Right::Read, b"k");
     let read = |sender: &Permissions| sender.read(&reader, may, || Ok::<_, Refused>(()));
     assert_eq!(read(&ann).unwrap_err().message, Denied::Read { user: "ann".into(), key: "k".into() }.to_string());
-    assert_eq!(read(&Permissions::of(Requester::Unnamed)).unwrap_err().code(), ErrorCode::Unavailable);
-    assert!(read(&Permissions::of(Requester::Node)).is_ok());
+    assert_eq!(
+        read(&Permissions { sender: Sender::Unnamed, ..Permissions::of_node() }).unwrap_err().code(),
+        ErrorCode::Unavailable
+    );
+    assert!(read(&Permissions::of_node()).is_ok());
     rig.change(Change::GrantRole(of("ann", ROOT)));
     // The permission is revoked, and another user writes, between the check and the end of the
     // read.

@@ -1,13 +1,14 @@
 //! Finds out how etcd is configured, and how much of that is unknown.
 //!
 //! etcd publishes its command line at `/debug/vars`, but neither its environment nor its configuration
-//! file. Those come from the operator, or from the process itself if it runs on this machine. A setting
+//! file. Those come from the process itself if it runs on this machine, or from the operator's copy of it. A setting
 //! that is not found counts as absent only if all of these sources are known.
 
 mod files;
 mod process;
 
 pub(crate) use files::ConfigurationFile;
+pub(super) use files::SAVE_THE_PROCESS;
 
 use crate::etcd::Etcd;
 use crate::etcd::dial::Target;
@@ -20,25 +21,11 @@ use std::path::PathBuf;
 /// Settings by the names of etcd's flags, without the leading dashes.
 type Values = BTreeMap<String, String>;
 
-/// How much is known about etcd's settings.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Knowledge {
-    /// Every source of settings was read.
-    Complete,
-    /// The command line explains what etcd does, but variables may add to it.
-    CommandLine,
-    /// etcd evidently has settings in a place that was not read.
-    Partial,
-    /// The endpoint serves only gRPC, so etcd has a listener and settings that were not seen.
-    Hidden,
-    /// The server does not publish its command line.
-    Nothing,
-}
-
 /// The settings of one member of etcd.
 pub(super) struct Configuration {
     values: Values,
-    pub(super) knowledge: Knowledge,
+    /// Why some settings may be missing. `None` if every source was read.
+    pub(super) gap: Option<&'static str>,
     process: Option<Process>,
     /// Whether etcd has responded to a request of the v2 API.
     has_v2_response: bool,
@@ -62,69 +49,56 @@ impl Configuration {
     pub(super) async fn discover(etcd: &Etcd, given: &[ConfigurationFile]) -> Configuration {
         let target = etcd.target();
         let line = target.fetch_json::<Variables>("/debug/vars", etcd.timeout()).await.map(|it| it.cmdline);
-        let flags_of = |line: &[String]| parse_flags(line.get(1..).unwrap_or_default());
         // Several members on one machine can have the same command line.
         let mut local = Process::find(line.as_deref(), target).await.into_iter().filter_map(|process| {
-            let flags = flags_of(&process.command_line()?);
-            let own = process.configuration(&flags)?;
-            Configuration::combine(Some(flags.clone()), &own).listens_on(target).then_some((process, flags, own))
+            let own = process.configuration()?;
+            Configuration::combine(None, &own).listens_on(target).then_some((process, own))
         });
         let mut found = match (local.next(), local.next()) {
-            (Some((process, flags, own)), None) => {
-                Configuration { process: Some(process), ..Configuration::combine(Some(flags), &[given, &own].concat()) }
+            (Some((process, own)), None) => {
+                Configuration { process: Some(process), ..Configuration::combine(None, &[&own, given].concat()) }
             }
-            _ => Configuration::combine(line.as_deref().map(flags_of), given),
+            _ => Configuration::combine(line.as_deref(), given),
         };
-        if found.knowledge == Knowledge::Nothing
-            && target.fetch_json::<IgnoredAny>("/version", etcd.timeout()).await.is_none()
-        {
-            found.knowledge = Knowledge::Hidden;
-        }
         let v2 = target.fetch_json::<V2Response>("/v2/keys/", etcd.timeout()).await;
         found.has_v2_response = v2.is_some_and(|it| it.node.is_some() || it.error_code.is_some());
         found
     }
 
-    fn combine(flags: Option<Values>, files: &[ConfigurationFile]) -> Configuration {
-        let mut variables: Option<Values> = None;
-        let mut yaml: Option<Values> = None;
-        for file in files {
-            let (all, values) = match file {
-                ConfigurationFile::Variables(values) => (&mut variables, values),
-                ConfigurationFile::Yaml(values) => (&mut yaml, values),
-            };
-            all.get_or_insert_default().extend(values.clone());
-        }
-        let has_flags = flags.as_ref().is_some_and(|flags| !flags.is_empty());
-        let knowledge = match (&variables, &yaml) {
-            (Some(_), _) => Knowledge::Complete,
-            (None, _) if has_flags => Knowledge::CommandLine,
-            (None, Some(_)) => Knowledge::Complete,
-            (None, None) if flags.is_some() => Knowledge::Partial,
-            (None, None) => Knowledge::Nothing,
+    /// `line` is the command line that etcd has published. The first file of each kind counts.
+    fn combine(line: Option<&[String]>, files: &[ConfigurationFile]) -> Configuration {
+        let process =
+            files.iter().find_map(|it| if let ConfigurationFile::Process(words) = it { Some(words) } else { None });
+        let yaml =
+            files.iter().find_map(|it| if let ConfigurationFile::Yaml(values) = it { Some(values) } else { None });
+        let published = line.map(parse_flags);
+        let (values, gap) = match (process.map(|words| files::values_of(words)), published) {
+            (Some(values), Some(flags)) if flags.keys().any(|flag| !values.contains_key(flag)) => {
+                (values.into_iter().chain(flags).collect(), Some("etcd has flags that the file of --etcd-config lacks"))
+            }
+            (Some(values), flags) => (values.into_iter().chain(flags.into_iter().flatten()).collect(), None),
+            (None, Some(flags)) => (flags, Some("etcd may have variables in addition to its command line")),
+            (None, None) => (Values::new(), Some("etcd does not show its command line")),
         };
-        let outside: Values = variables.into_iter().chain(flags).flatten().collect();
         // With a configuration file, etcd ignores its other flags and variables.
-        let (values, knowledge) = match (outside.get("config-file").is_some_and(|path| !path.is_empty()), yaml) {
-            (true, Some(yaml)) => (yaml, Knowledge::Complete),
-            (true, None) => (Values::new(), Knowledge::Partial),
-            (false, yaml) => (yaml.into_iter().flatten().chain(outside).collect(), knowledge),
+        let (values, gap) = match (values.get("config-file").is_some_and(|path| !path.is_empty()), yaml) {
+            (true, Some(yaml)) => (yaml.clone(), None),
+            (true, None) => (Values::new(), Some("etcd has its settings in the file of its --config-file")),
+            // A restriction in the file counts even if the file may not be in use.
+            (false, Some(yaml)) if gap.is_some() => (yaml.clone().into_iter().chain(values).collect(), gap),
+            (false, _) => (values, gap),
         };
-        Configuration { values, knowledge, process: None, has_v2_response: false }
+        Configuration { values, gap, process: None, has_v2_response: false }
     }
 
-    /// Lowers the knowledge if the known settings do not explain how etcd behaves.
-    ///
-    /// The member's name is no evidence, because the units of distributions set it for every installation.
+    /// Distrusts settings that do not explain how etcd behaves, because they may belong to another process.
     pub(super) fn compare_with(&mut self, has_tls: bool, needs_certificate: bool, is_remote: bool) {
         let is_explained = (!has_tls || self.explains_tls())
             && (!needs_certificate || self.requires_certificates())
             && (!self.has_v2_response || self.is_set("enable-v2"))
-            && (!is_remote || self.is_set("listen-client-urls"))
-            // etcd accepts listeners from flags and variables only together with advertised URLs.
-            && (self.knowledge != Knowledge::CommandLine || self.is_set("listen-client-urls") <= self.is_set("advertise-client-urls"));
-        if !is_explained && matches!(self.knowledge, Knowledge::Complete | Knowledge::CommandLine) {
-            self.knowledge = Knowledge::Partial;
+            && (!is_remote || self.is_set("listen-client-urls"));
+        if !is_explained {
+            self.gap.get_or_insert("the settings that were read do not explain how etcd behaves");
         }
     }
 
@@ -152,7 +126,7 @@ impl Configuration {
 
     /// Returns the URLs on which etcd serves clients, if they are known.
     pub(super) fn listen_urls(&self) -> Option<Vec<&str>> {
-        let default = (self.knowledge == Knowledge::Complete).then_some("http://localhost:2379");
+        let default = self.gap.is_none().then_some("http://localhost:2379");
         let main = self.value("listen-client-urls").filter(|urls| !urls.is_empty()).or(default)?;
         let all = [main].into_iter().chain(self.value("listen-client-http-urls")).flat_map(|urls| urls.split(','));
         Some(all.map(str::trim).filter(|url| !url.is_empty()).collect())
@@ -191,12 +165,15 @@ fn flag_of(variable: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::ConfigurationFile::{Variables, Yaml};
-    use super::Knowledge::{CommandLine, Complete, Nothing, Partial};
+    use super::ConfigurationFile::{Process, Yaml};
     use super::*;
 
+    fn words(line: &str) -> Vec<String> {
+        line.split_whitespace().map(str::to_owned).collect()
+    }
+
     fn flags(line: &str) -> Values {
-        parse_flags(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
+        parse_flags(&words(line))
     }
 
     #[test]
@@ -208,33 +185,39 @@ mod tests {
 
     #[test]
     fn a_setting_is_absent_only_if_every_source_was_read() {
-        let list = || flags("--client-crl-file=list");
-        for (line, files, knowledge, has_list) in [
-            (None, vec![], Nothing, false),
-            (Some(""), vec![], Partial, false),
-            (Some("--name=a"), vec![], CommandLine, false),
-            (Some("--name=a"), vec![Variables(list())], Complete, true),
-            (Some("--name=a"), vec![Yaml(list())], CommandLine, true),
-            (Some(""), vec![Yaml(list())], Complete, true),
-            (Some("--config-file=f"), vec![Variables(list())], Partial, false),
-            (Some(""), vec![Variables(flags("--config-file=f"))], Partial, false),
-            (Some("--config-file=f"), vec![Variables(list()), Yaml(flags("--name=a"))], Complete, false),
+        let list = || Yaml(flags("--client-crl-file=list"));
+        let process = |line| Process(words(line));
+        for (line, files, is_complete, has_list) in [
+            (None, vec![], false, false),
+            (Some("etcd --name=a"), vec![], false, false),
+            (Some("etcd --name=a"), vec![process("etcd --name=a ETCD_CLIENT_CRL_FILE=list")], true, true),
+            (Some("etcd --client-crl-file=list"), vec![process("etcd ETCD_NAME=a")], false, true),
+            (None, vec![process("etcd --name=a")], true, false),
+            (None, vec![list()], false, true),
+            (Some("etcd"), vec![list()], false, true),
+            (Some("etcd --config-file=f"), vec![list()], true, true),
+            (None, vec![process("etcd ETCD_CONFIG_FILE=f ETCD_CLIENT_CRL_FILE=list")], false, false),
+            (None, vec![process("etcd --config-file=f --client-crl-file=list"), Yaml(flags("--name=a"))], true, false),
         ] {
-            let found = Configuration::combine(line.map(flags), &files);
-            assert_eq!((found.knowledge, found.is_set("client-crl-file")), (knowledge, has_list), "{line:?} {files:?}");
+            let found = Configuration::combine(line.map(words).as_deref(), &files);
+            assert_eq!(
+                (found.gap.is_none(), found.is_set("client-crl-file")),
+                (is_complete, has_list),
+                "{line:?} {files:?}"
+            );
         }
     }
 
     #[test]
     fn a_file_that_does_not_explain_what_etcd_does_is_not_the_whole_configuration() {
-        let judge = |line| {
-            let mut found = Configuration::combine(Some(Values::new()), &[Variables(flags(line))]);
+        let is_complete = |line| {
+            let mut found = Configuration::combine(None, &[Process(words(line))]);
             found.compare_with(true, true, true);
-            found.knowledge
+            found.gap.is_none()
         };
-        assert_eq!(judge("--cert-file=c --trusted-ca-file=t --listen-client-urls=u"), Complete);
-        assert_eq!(judge("--cert-file=c --client-cert-auth=False --listen-client-urls=u"), Partial);
-        assert_eq!(judge("--trusted-ca-file=t --listen-client-urls=u"), Partial);
-        assert_eq!(judge("--cert-file=c --trusted-ca-file=t"), Partial);
+        assert!(is_complete("--cert-file=c --trusted-ca-file=t --listen-client-urls=u"));
+        assert!(!is_complete("--cert-file=c --client-cert-auth=False --listen-client-urls=u"));
+        assert!(!is_complete("--trusted-ca-file=t --listen-client-urls=u"));
+        assert!(!is_complete("--cert-file=c --trusted-ca-file=t"));
     }
 }

@@ -1,6 +1,7 @@
 //! Reads the environment and the configuration file of a member of etcd that runs on this machine.
 
-use super::{ConfigurationFile, Values, flag_of};
+use super::ConfigurationFile;
+use super::files::values_of;
 use crate::etcd::dial::Target;
 use std::fs;
 use std::net::UdpSocket;
@@ -28,20 +29,18 @@ impl Process {
         fs::read_dir("/proc").into_iter().flatten().flatten().map(|it| Process(it.path())).filter(is_match).collect()
     }
 
-    pub(super) fn command_line(&self) -> Option<Vec<String>> {
+    fn command_line(&self) -> Option<Vec<String>> {
         Some(fs::read_to_string(self.0.join("cmdline")).ok()?.split_terminator('\0').map(str::to_owned).collect())
     }
 
-    /// Returns `None` if this user may not examine the process.
-    pub(super) fn configuration(&self, flags: &Values) -> Option<Vec<ConfigurationFile>> {
+    /// Returns the settings of the process, or `None` if this user may not examine it.
+    pub(super) fn configuration(&self) -> Option<Vec<ConfigurationFile>> {
         let environment = fs::read(self.0.join("environ")).ok()?;
-        let assignments = environment.split(|byte| *byte == 0).map(String::from_utf8_lossy);
-        let variables: Values = assignments
-            .filter_map(|it| it.split_once('=').and_then(|(name, value)| Some((flag_of(name)?, value.to_owned()))))
-            .collect();
-        let path = flags.get("config-file").or(variables.get("config-file"));
-        let file = path.and_then(|path| Some(ConfigurationFile::read(&self.resolve(path)).ok()?.0));
-        Some([ConfigurationFile::Variables(variables)].into_iter().chain(file).collect())
+        let mut words = self.command_line()?;
+        words.extend(environment.split(|byte| *byte == 0).map(|word| String::from_utf8_lossy(word).into_owned()));
+        let file =
+            values_of(&words).get("config-file").and_then(|path| ConfigurationFile::read(&self.resolve(path)).ok());
+        Some([ConfigurationFile::Process(words)].into_iter().chain(file).collect())
     }
 
     /// Returns the path under which this program sees a file of the process, which may be in a container.
