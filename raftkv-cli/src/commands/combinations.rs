@@ -30,8 +30,8 @@ const MODES: &[(&str, &str, &str)] = &[
     (
         "migrate",
         "--follow",
-        "--from-etcd --dry-run --prefix --history-revisions --allow-open --allow-unserved --etcd-config --certificate-users \
-         --allow-missing-passwords --etcd-ca --etcd-cert --etcd-key --etcd-user",
+        "--from-etcd --dry-run --prefix --history-revisions --allow-unknown --allow-open --allow-unserved --etcd-config \
+         --etcd-crl --certificate-users --allow-missing-passwords --etcd-ca --etcd-cert --etcd-key --etcd-user",
     ),
     ("scan", "--count", "--prefix --from --to --rev --at --level --at-least-rev"),
     ("watch", "--exec", "KEY --prefix --range --from-rev --at --initial --only --count"),

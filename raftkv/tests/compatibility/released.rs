@@ -5,6 +5,7 @@
 //! `docs/testing.md` describes how they were recorded.
 
 use crate::common::{Cluster, eventually, stderr};
+use crate::security::tokens::can_write;
 use raftkv::config::{Configuration, FILE_NAME};
 use rustix::process::Signal;
 use std::fs::{self, File};
@@ -278,6 +279,15 @@ async fn the_fork_and_the_hold_of_format_8_are_kept() {
 #[tokio::test(flavor = "multi_thread")]
 async fn forwarded_commands_in_sessions_of_format_8_are_replayed() {
     opens_whole("format-8-forwarded").await;
+}
+
+/// One token is in the flushed state. Another, a revocation, and writes with their credentials are only in the log.
+#[tokio::test(flavor = "multi_thread")]
+async fn records_and_credentials_of_format_9_are_kept() {
+    let cluster = opens_whole("format-9").await;
+    for (name, is_valid) in [("flushed", true), ("logged", true), ("revoked", false)] {
+        assert_eq!(can_write(&cluster, &cluster.sh(&format!("cat archive/{name}"))).await, is_valid, "{name}");
+    }
 }
 
 /// This directory also has the cluster's keys, and a receipt that was issued when it was written.

@@ -136,7 +136,7 @@ async fn an_unusable_file_keeps_the_previous_lists_and_prevents_a_start() {
     for (prepare, words) in [
         ("true", "list.crl: no such file"),
         ("touch out/n1/list.crl", "neither one complete revocation list"),
-        ("truncate -s 5M out/n1/list.crl", "limit of 6 MiB"),
+        ("truncate -s 7M out/n1/list.crl", "limit of 6 MiB"),
         ("export RAFTKV_TLS_CRL=ca.crt", "ca.crt: cannot be used"),
     ] {
         cluster.says(&format!("{prepare}; raftkv start --dir out/n1"), 7, words);

@@ -41,7 +41,10 @@ pub(super) async fn guard(cluster: &Cluster) {
         call(cluster, "auth/role/add", json!({"name": name})).await;
         call(cluster, "auth/role/grant", json!({"name": name, "perm": perm})).await;
     }
+    // Only a cluster that began with access control has this user already.
+    json(cluster, "/v3/auth/user/add", r#"{"name": "admin", "password": "admin"}"#).await;
     call(cluster, "auth/user/changepw", json!({"name": "admin", "password": "admin"})).await;
+    call(cluster, "auth/user/grant", json!({"user": "admin", "role": "root"})).await;
     for (name, role) in [("reader", "reader"), ("writer", "writer"), ("both", "both"), ("root", "root")] {
         call(cluster, "auth/user/add", json!({"name": name, "password": name})).await;
         call(cluster, "auth/user/grant", json!({"user": name, "role": role})).await;

@@ -117,7 +117,10 @@ async fn every_command_of_etcdctl_prints_the_same() {
     let etcdctl = tool("etcd", "etcdctl");
     let folder = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(folder.path()).await;
-    let cluster = Cluster::start(1).await;
+    // With this setting, the cluster begins without users, as etcd does.
+    let mut cluster = Cluster::provision(1);
+    cluster.nodes[0].set("node", "api_plaintext", true);
+    cluster.start_all().await;
     let raftkv = format!("https://{}", cluster.nodes[0].config.node.listen_api.unwrap());
     let admin = cluster.out().join("admin");
     let mut differing = Vec::new();

@@ -137,8 +137,9 @@ async fn everybody_keeps_exactly_the_access_that_etcd_gave() {
     assert!(!text(&again).contains("delete"), "{}", text(&again));
 
     let new = super::plain_etcd::PlainEtcd::start("etcd").await;
-    let exported = cluster.cli(&["export", "--to-etcd", &new.endpoint, "--etcd-user", "root:secret"]);
-    assert_says(&exported, 0, &["hold the same data", "it is off in etcd"]);
+    let export = ["export", "--to-etcd", &new.endpoint, "--etcd-user", "root:secret", "--allow-open"];
+    assert_says(&cluster.cli(&export[..5]), 8, &["nothing was copied"]);
+    assert_says(&cluster.cli(&export), 0, &["hold the same data"]);
 }
 
 /// A node that replays its log after a crash admits clients before it knows of the migration.

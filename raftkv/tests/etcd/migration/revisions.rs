@@ -207,7 +207,7 @@ async fn the_fence_is_lifted_only_after_the_cluster_has_recorded_that_the_attemp
         }
     });
     let mut command = cluster.cli_at(&cluster.endpoints());
-    command.args(["migrate", "--cut-over", "--from-etcd", &endpoint]).stderr(Stdio::piped());
+    command.args(["migrate", "--cut-over", "--allow-unknown", "--from-etcd", &endpoint]).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     let mut lines = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
     let mut says = |words| tokio::task::block_in_place(|| lines.any(|line| line.contains(words)));

@@ -53,7 +53,10 @@ async fn keys_history_leases_and_passwords_are_restored() {
     etcd.user("ann", &hash("hers"), "app").user("robot", "", "app").role("app", "o", "p");
     etcd.user("slow", &hash("slow").replace("$04$", "$20$"), "app").row("auth", "authEnabled", [1]);
     let (said, cluster) = restored(&with_snapshot(&etcd), "").await;
-    assert!(said.contains("--allow-unknown") && !can_log_in(&cluster, "ann", "hers").await, "{said}");
+    assert!(said.contains("--allow-unknown") && said.contains("needs a client certificate"), "{said}");
+    let mut auth = AuthClient::new(grpc(&cluster, &cluster.nodes[0], false).await);
+    let login = auth.authenticate(AuthenticateRequest { name: "ann".into(), password: "hers".into() }).await;
+    assert_eq!(login.unwrap_err().code(), tonic::Code::Unauthenticated);
     let (said, cluster) = restored(&with_snapshot(&etcd), "--allow-unknown").await;
     for words in [
         "Restored 4 keys from revision 11 of etcd",
