@@ -111,6 +111,7 @@ def expiry():
             machine.run("systemctl start raftkv")
         cluster.run(CERTIFICATES.block("--finish"))
         cluster.wait_for_voters(*cluster.machines)
+        cluster.run("raftkv-cli user add frontend --role root")
         cluster.run(as_client("frontend", "put greeting hello"))
         protect_ca_key(cluster)
 

@@ -44,13 +44,13 @@ def production():
 def follow_checklist(cluster):
     """Follows the links of the checklist in the order of the page."""
     procedures = {
-        "security.md": enable_access_control,
+        "security.md#give-a-program-access": enable_access_control,
         "storage.md": limit_resources,
         "backup-and-restore.md#schedule-backups": schedule_backups,
         "monitoring.md#set-up-metrics-and-alerts": set_up_prometheus,
         "certificates.md#protect-the-ca-key": protect_ca_key,
     }
-    for step in DEPLOY.steps("Enable access control", len(procedures)):
+    for step in DEPLOY.steps("Give each program", len(procedures)):
         procedures.pop(re.search(r"\]\((.*?)\)", step)[1])(cluster)
 
 
