@@ -172,6 +172,7 @@ async fn login_and_doctor_work_through_a_tunnel_to_a_follower() {
         String::from_utf8(output.stdout).unwrap()
     };
     let [ann, bob] = ["ann", "bob"].map(|user| {
+        run(&first.address, &format!("user add {user} --role root"));
         run(&first.address, &format!("token create {user} --login")).split_whitespace().last().unwrap().to_owned()
     });
     run("", &format!("login {ann}"));

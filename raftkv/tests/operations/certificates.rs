@@ -78,6 +78,7 @@ async fn voters_and_learners_renew_their_certificates_before_they_end() {
 #[ignore = "needs curl: make test-all"]
 async fn all_certificates_and_then_the_ca_are_replaced_under_load() {
     let mut cluster = Cluster::start(3).await;
+    cluster.run("user add app --role root");
     cluster.sh("touch busy; raftkv-cli user certificate app --ca-dir out/ca --out app; cp -r app forgotten");
     let as_user =
         |dir: &str| format!("raftkv-cli get register --ca {dir}/ca.crt --cert {dir}/client.crt --key {dir}/client.key");
@@ -230,6 +231,7 @@ async fn a_clock_that_is_years_off_changes_nothing() {
     let user = "raftkv-cli user certificate ann --ca-dir out/ca --out ann";
     says_at(&cluster, -5, user, 1, "clock");
     says_at(&cluster, 5, user, 0, "");
+    cluster.run("user add ann --role root");
     cluster.sh("raftkv-cli put a 1 --cert ann/client.crt --key ann/client.key");
     says_at(&cluster, 1, &format!("raftkv-cli member add n5 {} --ca-dir out/ca", address_options()), 8, "clock");
     cluster.nodes[0].stop();
