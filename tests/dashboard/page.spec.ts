@@ -308,7 +308,7 @@ test("a key that is deleted while it is open can be restored, unless it exists a
   await expect(restoreButtons(page)).toHaveCount(0);
 });
 
-test("locks and the cluster's own keys are not restored", async ({ page }) => {
+test("locks are not restored", async ({ page }) => {
   cluster.cli("lease", "grant", "60s", "--id", "59");
   cluster.cli("put", "held", "free");
   cluster.cli("put", "held", "leased", "--lease", "59");

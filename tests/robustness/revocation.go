@@ -3,6 +3,7 @@ package robustness
 import (
 	"context"
 	"math/rand/v2"
+	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -13,7 +14,7 @@ import (
 const (
 	// The user whose credentials are revoked.
 	holder    = "holder"
-	holderKey = "/holder"
+	holderKey = dataPrefix + holder
 	// The first format in which the log records credentials.
 	credentialsFormat = 9
 )
@@ -78,7 +79,7 @@ func (r *run) useCredential(ctx context.Context, t *traffic, connections []*web,
 			}
 		})
 		requests.Go(func() {
-			if _, err := w.send(ctx, "GET", "/v1/range?prefix=%2Fholder", "", nil); isRevoked && err == nil {
+			if _, err := w.send(ctx, "GET", "/v1/range?prefix="+url.QueryEscape(holderKey), "", nil); isRevoked && err == nil {
 				r.violate(revokedServed, "%s has served the read of a revoked credential", w.address)
 			}
 		})

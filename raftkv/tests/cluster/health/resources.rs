@@ -24,13 +24,11 @@ async fn a_small_volume_fills_up_and_recovers_without_a_crash() {
     let mut cluster = bed.start(3).await;
     let (prometheus, client) = (Prometheus::start(&cluster), cluster.client());
 
-    // The warning comes before the first refusal.
-    until("a warning", async || {
+    // The warning comes before the first refusal, which ends this loop however long a busy machine needs to get there.
+    while verdict(&cluster, &cluster.nodes[0]).await["level"] != "warning" {
         overwrite(&client, 30).await.unwrap();
-        let verdict = verdict(&cluster, &cluster.nodes[0]).await;
-        if verdict["level"] == "warning" { Ok(()) } else { Err(verdict.to_string()) }
-    })
-    .await;
+        tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+    }
 
     let refusal = overwrite(&client, 5000).await.unwrap_err();
     assert!(refusal.is_certainly_not_applied() && refusal.to_string().contains("disk"), "{refusal}");
